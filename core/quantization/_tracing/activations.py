@@ -56,13 +56,20 @@ def find_sites(
     stored: Mapping[str, Stored],
     clips: Clips,
 ) -> dict[str, Site]:
-    """Returns the activation site of each weight in `names`.
+    """Returns where, and with which quantizer, the input of each weight in `names` is quantized.
 
-    Weights that would share a site name get separate names. Raises if an activation rule matches no
-    site, or contradicts the quantizer that a weight was deployed with.
+    The weight "dense/kernel" has the site "dense/input". If two weights of one layer would share
+    that name, each gets its own: "lstm/w_ih/input" and "lstm/w_hh/input" instead of "lstm/input".
+    Raises if an activation rule matches no site, or contradicts a deployed weight's quantizer.
+
+    Args:
+        policy: the rules that assign quantizers to sites.
+        sites: maps a weight's path to its site's name. Only the default, `site_of`, has its shared
+            names made unique.
+        names: the paths of the quantized weights.
+        stored: the weights that are quantized already, and remember their input quantizer.
+        clips: the clipping thresholds by site name, which are only checked.
     """
-    # `sites` maps a weight's name to its site's. The default, `site_of`, gives the weights of one
-    # layer the same name, so each also has a unique one. A custom mapping is used as it is.
     shared = {name: sites(name) for name in names}
     unique = {name: own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
@@ -73,13 +80,17 @@ def find_sites(
                 f"{', '.join(known[:20]) or 'created only for quantized weights'}. A site names "
                 "the input of a quantized layer. Correct the pattern or remove the rule."
             )
-    num_weights_by_site, by_weight = collections.Counter(shared.values()), {}
+
+    num_weights_by_site = collections.Counter(shared.values())
+    site_by_weight = {}
     for name in names:
-        site_name = unique[name] if num_weights_by_site[shared[name]] > 1 else shared[name]
+        is_name_shared = num_weights_by_site[shared[name]] > 1
+        site_name = unique[name] if is_name_shared else shared[name]
         site = Site(site_name, find_quantizer(policy, sites, name), shared[name])
-        # `stored` has the weights that are already quantized, which remember their input quantizer.
-        by_weight[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
-    return by_weight
+        if name in stored:
+            site = _as_deployed(site, stored[name], clips, name)
+        site_by_weight[name] = site
+    return site_by_weight
 
 
 def find_quantizer(policy: Policy, sites: Callable[[str], str], name: str) -> Quantizer | None:
@@ -112,13 +123,14 @@ def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
             f"activation site {site.name}, got {', '.join(given) or 'nothing'}. Pass the `clips` "
             "that `init` returned."
         )
-    # A threshold with an extra leading axis has one entry for each stacked layer.
-    return {
-        name: jnp.asarray(given[name])[_layer(layout, use)]
-        if jnp.ndim(given[name]) > like.ndim
-        else given[name]
-        for name, like in expected.items()
-    }
+    thresholds = {}
+    for name, expected_type in expected.items():
+        threshold = given[name]
+        has_layer_axis = jnp.ndim(threshold) > expected_type.ndim
+        if has_layer_axis:
+            threshold = jnp.asarray(threshold)[_layer(layout, use)]
+        thresholds[name] = threshold
+    return thresholds
 
 
 def calibrate(
@@ -127,43 +139,35 @@ def calibrate(
     layouts: Mapping[str, Any],
     uses: Mapping[str, Sequence[Use]],
 ) -> Clips:
-    """Calibrates each site's clipping thresholds on a batch; stacked layers get one set each.
+    """Returns clipping thresholds, by site name, that cover the activations of one batch.
 
-    `run` is `Program.run` on that batch; the mappings are by weight name. Non-finite inputs raise a
-    ValueError, but count as zeros under `jax.jit`.
+    The thresholds start at zero, and each matmul widens those of its site. Non-finite inputs raise
+    a ValueError, but count as zeros under `jax.jit`.
+
+    Args:
+        run: evaluates the model on the batch, as `Program.run` does. It calls `watch` at each use
+            of the `watched` weights, and returns the model's outputs and the final `notes`.
+        sites: the name and the quantizer of each weight's input, by weight name.
+        layouts: each weight's arrangement as a stack of matrices.
+        uses: the matmuls and lookups of each weight.
     """
-    num_weights_by_site = collections.Counter(site.name for site in sites.values())
-    initial, leading_shapes = {}, {}
-    for name, site in sites.items():
-        # The weight's first matmul; other uses, such as lookups, have no `axes`.
-        use = next((use for use in uses.get(name, ()) if use.axes), None)
-        if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
-            continue
-        # Stacked layers get separate thresholds, unless other weights share the site.
-        is_by_layer = num_weights_by_site[site.name] == 1 and is_layered(layouts[name], uses[name])
-        num_matrices = np.prod(layouts[name].matrices[:-2])
-        leading_shapes[name] = (num_matrices,) if is_by_layer else ()  # of the thresholds
-        zeros = {
-            key: jnp.zeros(leading_shapes[name] + x.shape, x.dtype) for key, x in shapes.items()
-        }
-        # What the run carries for each site: its thresholds so far, and whether all was finite.
-        initial[site.name] = zeros, jnp.array(True)
+    initial_notes, layer_shapes = _start_calibration(sites, layouts, uses)
 
     def watch(use: Use, notes: dict[str, Any]) -> dict[str, Any]:
         """Widens a site's thresholds to cover one matmul's inputs, and tracks their finiteness."""
-        site = sites[use.name]
-        if use.axes is None or site.quantizer is None or not use.x.size:
+        site, inputs = sites[use.name], use.x
+        if use.axes is None or site.quantizer is None or not inputs.size:
             return notes
-        # `use.x` is the matmul's input. `layer_index` selects this layer's thresholds, or all of
-        # them.
-        (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
-        layer_index = _layer(layouts[use.name], use) if leading_shapes[use.name] else ...
-        needed = site.quantizer.measure(jnp.where(finite, use.x, 0))
-        wider = {
-            key: x.at[layer_index].set(_wider(x[layer_index], needed[key]))
-            for key, x in before.items()
+        thresholds, was_finite = notes[site.name]
+        is_finite = jnp.isfinite(inputs)
+        # Stacked layers have a threshold each. Otherwise `...` selects the whole array.
+        layer = _layer(layouts[use.name], use) if layer_shapes[use.name] else ...
+        needed = site.quantizer.measure(jnp.where(is_finite, inputs, 0))
+        widened = {
+            key: threshold.at[layer].set(_wider(threshold[layer], needed[key]))
+            for key, threshold in thresholds.items()
         }
-        return notes | {site.name: (wider, is_finite & finite.all())}
+        return notes | {site.name: (widened, was_finite & is_finite.all())}
 
     def merge(before: jax.Array, of_devices: jax.Array) -> jax.Array:
         """Combines the thresholds or finiteness flags from the devices of a `shard_map`."""
@@ -171,19 +175,22 @@ def calibrate(
             return of_devices.all(0)
         return _wider(of_devices.min(0), of_devices.max(0))
 
-    # `run` calls `watch` at each use of these weights, and returns (outputs, final notes).
-    notes = (
-        run(watched=leading_shapes, watch=watch, notes=initial, merge=merge)[1] if initial else {}
-    )
-    for site in initial:
-        if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
+    if not initial_notes:
+        return {}
+    _, notes = run(watched=layer_shapes, watch=watch, notes=initial_notes, merge=merge)
+
+    clips = {}
+    for site_name in initial_notes:
+        clips[site_name], is_finite = notes[site_name]
+        if not isinstance(is_finite, Tracer) and not is_finite:
             raise ValueError(
                 "`inputs` must produce finite activations for calibration, but those of the site "
-                f"{site} are not finite. Check this batch for NaN or infinite values."
+                f"{site_name} are not finite. Check this batch for NaN or infinite values."
             )
-    clips = {site: notes[site][0] for site in initial}
-    for site in (sites[name].name for name, stack in leading_shapes.items() if stack):
-        clips[site] = jax.tree.map(_fill_uncalibrated_layers, clips[site])
+    for name, layer_shape in layer_shapes.items():
+        if layer_shape:
+            site_name = sites[name].name
+            clips[site_name] = jax.tree.map(_fill_uncalibrated_layers, clips[site_name])
     # A range that is still empty would saturate all later inputs, so it gets a default. This comes
     # last, since the zeros of one matmul, such as a first hidden state, must widen nothing.
     for site in sites.values():
@@ -192,8 +199,42 @@ def calibrate(
     return clips
 
 
+def _start_calibration(
+    sites: Mapping[str, Site], layouts: Mapping[str, Any], uses: Mapping[str, Sequence[Use]]
+) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
+    """Makes the initial state of calibration, for the weights whose inputs have thresholds.
+
+    Returns:
+        By site name, thresholds of zero and a true flag that all inputs so far were finite. And by
+        weight name, the leading shape of the thresholds: (12,) for a weight that stacks 12 layers,
+        each with thresholds of its own, and () for a plain matrix.
+    """
+    num_weights_by_site = collections.Counter(site.name for site in sites.values())
+    notes, layer_shapes = {}, {}
+    for name, site in sites.items():
+        first_matmul = next((use for use in uses.get(name, ()) if use.axes), None)
+        if first_matmul is None or site.quantizer is None:
+            continue
+        threshold_types = _shapes(site, first_matmul)
+        if not threshold_types:  # the quantizer computes its scales on the fly
+            continue
+        # Weights that share a site may stack different layers, so they get a single threshold.
+        is_by_layer = num_weights_by_site[site.name] == 1 and is_layered(layouts[name], uses[name])
+        num_matrices = np.prod(layouts[name].matrices[:-2])
+        layer_shapes[name] = (num_matrices,) if is_by_layer else ()
+        zeros = {
+            key: jnp.zeros(layer_shapes[name] + threshold.shape, threshold.dtype)
+            for key, threshold in threshold_types.items()
+        }
+        notes[site.name] = zeros, jnp.array(True)
+    return notes, layer_shapes
+
+
 def own_site(name: str) -> str:
-    """A site name unique to a weight, also for PyTorch's dotted names."""
+    """Returns a site name that no other weight has, also for PyTorch's dotted names.
+
+    "fc.weight" gives "fc/input", and "lstm/w_ih" gives "lstm/w_ih/input".
+    """
     return re.sub(r"[./](weight|kernel)(/\.?value)?$", "", name) + "/input"
 
 
@@ -220,7 +261,7 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
     """Returns the shapes of a site's clipping thresholds; raises for unsupported granularities."""
     assert site.quantizer is not None
     blocks = site.quantizer.blocks
-    # One row stands for all: there may be none.
+    # The batch may be empty, which a quantizer's `init` cannot reduce over.
     x = jax.ShapeDtypeStruct(tuple(max(size, 1) for size in use.x.shape), use.x.dtype)
     # `blocks` says which elements share a scale. These kinds exist only for weights. Scales per
     # channel are supported only if computed on the fly, that is, with no stored thresholds.
@@ -235,10 +276,16 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
 
 
 def _layer(layout: Layout, use: Use) -> Any:
-    """Returns the index of the first stacked matrix that a matmul uses."""
-    # The matrix, row and column indices of the elements that it reads; None if they are irregular.
+    """Returns which layer of a stacked weight a matmul uses: 3 for ``x @ weight[3]``.
+
+    The index is traced within a scan. It is that of the first matrix if the matmul uses several,
+    and 0 if the elements that it reads cannot be located.
+    """
     located = layout.locate(use.view)
-    return elements(located[0], ()) if located else 0
+    if not located:
+        return 0
+    matrix_indices, _, _ = located
+    return elements(matrix_indices, axes=())
 
 
 def _wider(a: jax.Array, b: jax.Array) -> jax.Array:

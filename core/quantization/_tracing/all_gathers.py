@@ -30,27 +30,38 @@ from .views import View
 
 
 def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View | None:
-    """Applies an `all_gather` to a shard's view; returns the gathered view of `shape`, or None.
+    """Applies an `all_gather` to the view of a device's shard, so that it covers all shards.
 
-    The gather replaces the dynamic index by the device's position with a static axis over all
-    devices.
+    If four devices hold two rows each of a weight [8, 16], a shard starts at the flat index
+    32 * (the device's position). The gather replaces that dynamic index by a static axis with the
+    offsets 0, 32, 64 and 96.
+
+    Args:
+        view: the shard, as indices into the full weight.
+        options: the params of the `all_gather` equation.
+        shape: the shape of its result.
+
+    Returns:
+        The view of the result, or None if no view can express it.
     """
-    # `options` are the gather's parameters. A pick is a dynamic index into the weight; its
-    # `mesh_axes` name the axes along which it is the device's position.
-    # An index of unknown origin may differ among the devices.
-    if options["axis_index_groups"] or any(pick.mesh_axes is None for pick in view.picks):
+    # A dynamic index of unknown origin may differ among the devices.
+    has_unknown_index = any(pick.mesh_axes is None for pick in view.picks)
+    if options["axis_index_groups"] or has_unknown_index:
         return None
-    names, axis = tuple(options["axis_name"]), options["all_gather_dimension"]
-    shard_picks = [pick for pick in view.picks if {*names} & {*(pick.mesh_axes or ())}]
     if options["axis_size"] == 1:
         return view.reshape(shape)
-    # Exactly one pick must select the shard, by exactly the gathered mesh axes.
-    if [pick.mesh_axes for pick in shard_picks] != [names]:
+
+    # Exactly one dynamic index must be the device's position along exactly the gathered mesh axes.
+    mesh_axes = tuple(options["axis_name"])
+    device_picks = [pick for pick in view.picks if set(mesh_axes) & set(pick.mesh_axes or ())]
+    if len(device_picks) != 1 or device_picks[0].mesh_axes != mesh_axes:
         return None
-    # Where each device's shard begins in the flattened weight. These offsets form the new axis.
-    shard_offsets = np.arange(options["axis_size"]) * shard_picks[0].stride
+    (device_pick,) = device_picks
+
+    shard_offsets = np.arange(options["axis_size"]) * device_pick.stride
+    axis = options["all_gather_dimension"]
     offsets = (*view.offsets[:axis], shard_offsets, *view.offsets[axis:])
-    other_picks = tuple(pick for pick in view.picks if pick is not shard_picks[0])
+    other_picks = tuple(pick for pick in view.picks if pick is not device_pick)
     return View(offsets, view.start, other_picks).reshape(shape)
 
 
@@ -74,32 +85,42 @@ def find_specs(
 ) -> dict[str, PartitionSpec]:
     """Infers the partition specs of sharded parameters from the `all_gather`s applied to them.
 
+    For example, ``all_gather(w.T, "data", axis=0, tiled=True)`` shows that axis 1 of the matrix `w`
+    is sharded, which gives ``PartitionSpec(None, "data")``.
+
     Args:
         gathers: the gathers that a `Survey` recorded, when the specs in `known` were assumed.
         shapes: the shape of each parameter on one device, by name.
-        outer_axes: the result of `list_outer_axes`.
+        outer_axes: the mesh axes of the `shard_map` around the function.
         known: the previous result, which this call extends. A weight's second gather becomes
             visible only once its first is known.
     """
     specs = dict(known)
     for name, view, options in gathers:
-        names, shape = tuple(options["axis_name"]), shapes[name]
-        spec = [*specs.get(name, [None] * len(shape))]
+        mesh_axes = tuple(options["axis_name"])
+        spec = [*specs.get(name, [None] * len(shapes[name]))]
         # Skip a gather over an axis of an inner `shard_map`, or over one that the spec already has.
-        if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in names):
+        if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in mesh_axes):
             continue
-        full_view = View.whole(whole_shape(shape, known.get(name)))
-        # The sharded axis of the parameter is the one whose offsets the gathered axis has.
-        gathered_offsets = view.offsets[min(options["all_gather_dimension"], len(view.offsets) - 1)]
-        axes = [
-            n
-            for n, offsets in enumerate(full_view.offsets)
-            if np.array_equal(offsets, gathered_offsets)
-        ]
-        if axes and spec[axes[0]] is None:
-            spec[axes[0]] = names
+        full_shape = whole_shape(shapes[name], known.get(name))
+        axis = _find_parameter_axis(view, options["all_gather_dimension"], full_shape)
+        if axis is not None and spec[axis] is None:
+            spec[axis] = mesh_axes
             specs[name] = PartitionSpec(*spec)
     return specs
+
+
+def _find_parameter_axis(view: View, view_axis: int, shape: Sequence[int]) -> int | None:
+    """Returns which axis of a parameter of `shape` an axis of its view runs along, if any.
+
+    Axis 0 of a transposed matrix gives 1. The two axes have the same offsets into the flat array.
+    """
+    # An untiled gather may append an axis, which then stands for the view's last.
+    view_offsets = view.offsets[min(view_axis, len(view.offsets) - 1)]
+    for axis, offsets in enumerate(View.whole(shape).offsets):
+        if np.array_equal(offsets, view_offsets):
+            return axis
+    return None
 
 
 def whole_shape(shape: Sequence[int], spec: PartitionSpec | None) -> tuple[int, ...]:

@@ -25,7 +25,8 @@ def split_static(
 ) -> tuple[Any, Callable[[Any], Any]]:
     """Returns the tree with None for all but its arrays, and a function that puts the rest back.
 
-    Nodes for which `is_weight` holds count as arrays.
+    ``(x, "relu")`` gives ``(x, None)``, which JAX can trace, and a function that turns
+    ``(y, None)`` into ``(y, "relu")``. Nodes for which `is_weight` holds count as arrays.
     """
     leaves, structure = jax.tree.flatten(tree, is_weight)
     are_arrays = [is_array(leaf) or is_weight(leaf) for leaf in leaves]
@@ -37,6 +38,7 @@ def split_static(
 
     def combine(arrays: Any) -> Any:
         given = iter(jax.tree.leaves(arrays, is_weight))
-        return structure.unflatten(next(given) if is_traced else x for x, is_traced in static)
+        return structure.unflatten(next(given) if is_traced else leaf for leaf, is_traced in static)
 
-    return structure.unflatten(x if is_traced else None for x, is_traced in pairs), combine
+    only_arrays = structure.unflatten(leaf if is_traced else None for leaf, is_traced in pairs)
+    return only_arrays, combine

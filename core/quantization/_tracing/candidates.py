@@ -86,7 +86,8 @@ class Candidate:
         if not self.is_wide:
             return math.prod(stack), inputs, inputs
         # A power of two, so that no group or rotation crosses the end of a section.
-        size = max(_MIN_SECTION, 2 ** math.floor(math.log2(_MAX_SECTION_ELEMENTS / inputs)))
+        max_size = _MAX_SECTION_ELEMENTS / inputs  # all sections have about inputs * size elements
+        size = max(_MIN_SECTION, 2 ** math.floor(math.log2(max_size)))
         return math.prod(stack), math.ceil(inputs / size), size, size
 
     @property
@@ -115,19 +116,21 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
     # Routers choose the experts of a mixture of experts, a choice that quantization would change.
     router_names = routers.find_routers(program.jaxpr, program.names)
     buffer_kinds = find_constants(leaves)
-    judged = {
-        name: judge(name, leaves[name].shape, survey, buffer_kinds.get(name))
-        for name in survey.uses
-        if name not in router_names
-    }
-    return {
-        name: candidate
-        for name, candidate in judged.items()
-        if isinstance(candidate, Candidate) and not is_filter(name, survey, buffer_kinds.get(name))
+
+    found = {}
+    for name in survey.uses:
+        if name in router_names:
+            continue
+        buffer_kind = buffer_kinds.get(name)
+        candidate = judge(name, leaves[name].shape, survey, buffer_kind)
+        if not isinstance(candidate, Candidate) or is_filter(name, survey, buffer_kind):
+            continue
         # A triangular or banded matrix stays in float: calibration would fill its zeros, even
         # without a rotation.
-        if not (candidate.is_multiplied and has_structural_zeros(leaves[name]))
-    }
+        if candidate.is_multiplied and has_structural_zeros(leaves[name]):
+            continue
+        found[name] = candidate
+    return found
 
 
 def find_constants(params: Mapping[str, Any]) -> dict[str, str]:
@@ -156,44 +159,62 @@ def judge(
 ) -> Candidate | str:
     """Returns a large parameter as a `Candidate`, or the reason why it must stay in float.
 
-    `constant` is its classification by `find_constants`, if any. Without `skips_gains`, a gain in
-    an einsum that contracts nothing, as in a normalization, is quantized as matrices of one row.
+    Two kinds qualify: matrices whose matmuls all agree on the input and output axes, and embedding
+    tables.
+
+    Args:
+        name: the parameter's name in `survey`.
+        shape: its shape.
+        survey: how the model uses its parameters.
+        constant: what its values look like, such as `constants.MASK`; None for a trained weight.
+        skips_gains: whether a gain in an einsum that contracts nothing, as in a normalization,
+            stays in float. Otherwise it is quantized as matrices of one row.
     """
     if not (uses := survey.uses.get(name)):
         return UNUSED
-    # Only a use in a matmul or convolution has `axes`.
     matmul_uses = [use for use in uses if use.axes]
-    # The edition is the release whose rules apply, so that stored models keep their behavior.
-    is_multiplied, edition = bool(matmul_uses), survey.find_edition(name)
+    edition = survey.find_edition(name)
     if edition.recognizes_buffers and (reason := _find_buffer_evidence(name, survey, constant)):
         return reason
-    # This needs no edition: a matrix of one row has a scale for each element, so it is quantized
-    # exactly, and floats give the same outputs up to the rounding of that scale.
-    if skips_gains and is_multiplied and all(map(_contracts_nothing, matmul_uses)):
+    if not matmul_uses:
+        return _judge_table(name, shape, survey)
+
+    # This holds in all editions: a matrix of one row has a scale for each element, so it is
+    # quantized exactly, and floats give the same outputs up to the rounding of that scale.
+    if skips_gains and all(map(_contracts_nothing, matmul_uses)):
         return GAIN
-    # How the parameter's axes form matrices [..., in, out]; None if its uses imply no such form.
     layout = weights.layout_of(shape, uses)
-    if not is_multiplied:
-        if layout is None:
-            return find_obstacle(name, survey) or _NOT_MULTIPLIED
-        if shape[-2] < _MIN_TABLE_ROWS:
-            return f"an embedding table with fewer than {_MIN_TABLE_ROWS} rows"
-        # A table that is read as `table[:, ids]` needs scales per column, one set for each token.
-        if edition.separates_columns:
-            layout = _find_column_layout(shape, uses) or layout
     # `rows` gives a use's input as a matrix, which a grouped convolution does not have.
     if not all(use.rows for use in matmul_uses):
         return "convolved in groups, as in a depthwise convolution"
     # A weight is quantized once, so all its matmuls must agree on its input and output axes.
     if layout is None or not all(layout.find(use.view, use.axes) for use in uses if use.axes):
         return "used in matmuls along conflicting axes, or in slices that are not matrices"
-    # Under `jax.jit` no values show that a table is a buffer, but this does.
-    if not is_multiplied and name in survey.frozen and edition.recognizes_buffers:
-        return "a lookup table under `stop_gradient`, which is treated as a constant"
-    # Whether the parameter's own first axis, unsplit, is the first axis of the stack of matrices.
+    # Layers are stacked only if the parameter's first axis, unsplit, indexes the matrices.
     has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
-    is_layered = has_layers_first and weights.is_layered(layout, uses)
-    return Candidate(layout, is_multiplied, is_layered, _find_method(layout, uses))
+    return Candidate(
+        layout,
+        is_multiplied=True,
+        is_layered=has_layers_first and weights.is_layered(layout, uses),
+        convolution=_find_method(layout, uses),
+    )
+
+
+def _judge_table(name: str, shape: Sequence[int], survey: Survey) -> Candidate | str:
+    """Returns a parameter without matmuls as an embedding table, or why it must stay in float."""
+    uses, edition = survey.uses[name], survey.find_edition(name)
+    layout = weights.layout_of(shape, uses)
+    if layout is None:
+        return find_obstacle(name, survey) or _NOT_MULTIPLIED
+    if shape[-2] < _MIN_TABLE_ROWS:
+        return f"an embedding table with fewer than {_MIN_TABLE_ROWS} rows"
+    # A table that is read as `table[:, ids]` needs scales per column, one set for each token.
+    if edition.separates_columns:
+        layout = _find_column_layout(shape, uses) or layout
+    # Under `jax.jit` a buffer cannot be recognized by its values, but `stop_gradient` reveals it.
+    if name in survey.frozen and edition.recognizes_buffers:
+        return "a lookup table under `stop_gradient`, which is treated as a constant"
+    return Candidate(layout, is_multiplied=False)
 
 
 def is_filter(name: str, survey: Survey, constant: str | None) -> bool:
@@ -223,33 +244,44 @@ def is_lookup(use: Use) -> bool:
 
 
 def picks_rows(view: View) -> bool:
-    """Tells whether a view is chosen by an array of indices, or is one row by a traced index."""
-    # A view has static `offsets` along each axis, and `picks`, its dynamic indices. A row extends
-    # along at most one axis; `picked_axes` are those along which an index array varies.
-    is_one_row = sum(offsets.any() for offsets in view.offsets) <= 1
-    return bool(view.picked_axes or (view.picks and is_one_row))
+    """Tells whether a view reads rows as an embedding lookup does.
+
+    That holds for ``table[ids]`` with an array of indices, and for ``table[i]`` with a traced
+    scalar. It does not for ``stack[i]``, which is a whole matrix, or for a static slice.
+    """
+    if view.picked_axes:  # the axes along which an array of indices varies
+        return True
+    num_sliced_axes = sum(offsets.any() for offsets in view.offsets)
+    return bool(view.picks and num_sliced_axes <= 1)
 
 
 def _contracts_nothing(use: Use) -> bool:
-    """Whether a `dot_general` sums over no axis, as an elementwise or outer product."""
-    # `contraction` is the other operand and its summed axes.
-    return use.contraction is not None and not use.contraction[1]
+    """Whether a use is a `dot_general` that sums over no axis, as an elementwise product does."""
+    if use.contraction is None:
+        return False
+    _, summed_axes = use.contraction
+    return not summed_axes
 
 
 def _find_buffer_evidence(name: str, survey: Survey, constant: str | None) -> str | None:
-    """Returns why a parameter seems to be a mask or another buffer; None if it is a weight."""
+    """Returns why a parameter seems to be a mask or another buffer; None if it is a weight.
+
+    `constant` is what its values look like, such as `constants.MASK`, or None if they look trained.
+    """
     uses = survey.uses[name]
-    # `constant` is what the values look like. Sparsity alone is no evidence of a buffer.
-    constant = None if constant == constants.SPARSE else constant  # see `is_filter`
-    if any(use.axes for use in uses):  # It is used in a matmul.
-        # Weights may be initialized as an identity matrix.
-        is_weight = constant in (None, constants.ONE_HOT)
-        return None if is_weight else "a mask or a sinusoidal table, judging by its values"
-    if constant:
+    # Sparsity alone is no evidence of a buffer; see `is_filter`.
+    has_buffer_values = constant not in (None, constants.SPARSE)
+    is_multiplied = any(use.axes for use in uses)
+    if is_multiplied:
+        # A weight that is initialized as an identity matrix looks one-hot.
+        if has_buffer_values and constant != constants.ONE_HOT:
+            return "a mask or a sinusoidal table, judging by its values"
+        return None
+    if has_buffer_values:
         return CONSTANT
     if name in survey.compared:
         return "used in a comparison or as a condition, like a mask"
-    if any(map(is_lookup, uses)):
+    if any(map(is_lookup, uses)):  # an embedding table
         return None
     return find_obstacle(name, survey) or _NOT_MULTIPLIED
 
@@ -261,9 +293,14 @@ def _find_column_layout(shape: Sequence[int], uses: Sequence[Use]) -> Layout | N
 
 
 def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
-    """Returns the convolution method: "float" if its uses disagree, "" if any is a matmul."""
+    """Returns how to run a weight's convolutions; "" if it has none, or is also used in a matmul.
+
+    The method is the fastest of the quantized "pixels" and "patches", and "float". A weight has
+    only one, so it is "float" if its convolutions prefer different methods.
+    """
     if any(use.axes and not use.is_convolved for use in uses):
         return ""
-    # A method is the fastest way to run one convolution: quantized "pixels" or "patches", or float.
     methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}
-    return convolutions.FLOAT if len(methods) > 1 else next(iter(methods), "")
+    if len(methods) > 1:
+        return convolutions.FLOAT
+    return methods.pop() if methods else ""

@@ -31,10 +31,11 @@ class _Origin(enum.Enum):
 def warn_of_matrices(program: Program, num_weights: int) -> None:
     """Warns if closed-over matrices have more elements than the parameters' `num_weights`."""
     shapes = sorted((x.shape for x in _find_multiplied(program)), key=math.prod, reverse=True)
-    in_float = sum(map(math.prod, shapes))
-    if in_float > _MAX_SHARE * (in_float + num_weights):
+    num_closed_over = sum(map(math.prod, shapes))
+    total = num_closed_over + num_weights
+    if num_closed_over > _MAX_SHARE * total:
         user_warnings.warn(
-            f"{in_float / (in_float + num_weights):.0%} of the weights stay in float, since the "
+            f"{num_closed_over / total:.0%} of the weights stay in float, since the "
             "function captures them in a closure (shapes: "
             f"{recipes.abridge([*map(str, shapes)])}). Pass them in `params` to quantize them, or "
             "pass them as inputs to leave them in float without this warning."
@@ -44,7 +45,8 @@ def warn_of_matrices(program: Program, num_weights: int) -> None:
 def _find_multiplied(program: Program) -> list[Any]:
     """Lists the closed-over matrices that multiply activations, and so act as weights.
 
-    A constant that multiplies a parameter is a batch of data, and is left out.
+    In ``lambda params, x: x @ table.T``, that is `table`. A constant that multiplies a parameter is
+    a batch of data, and is left out. The jaxpr is interpreted on tags instead of arrays.
     """
     found: dict[int, Any] = {}
 
@@ -63,6 +65,7 @@ def _find_multiplied(program: Program) -> list[Any]:
         # A matmul or convolution without a parameter: a closed-over factor acts as its weight.
         if name in products.KINDS and not any(x is _Origin.PARAMETER for x in operands):
             found.update({id(x): x for x in operands[:2] if not isinstance(x, _Origin)})
+        # The bodies of control flow are searched too, but their results carry no tags.
         if name in ("scan", "cond", "shard_map"):
             arguments = operands[1:] if name == "cond" else operands  # after the branch's index
             for body in jaxprs_in_params(equation.params):

@@ -34,28 +34,33 @@ from .operands import Dropout, WeightView, is_matrix, is_tracked
 
 
 def find_operand(equation: JaxprEqn, operands: Sequence[Any]) -> WeightView | None:
-    """Returns the weight that an equation scales or masks as DropConnect does, if any."""
-    # Exactly one operand must be a tracked weight; the mask and the probability are plain arrays.
-    weight, *others = [x for x in operands if is_tracked(x)] or [None]
-    if others or not isinstance(weight, WeightView) or not is_matrix(weight):
+    """Returns the weight that an equation scales or masks as DropConnect does, if any.
+
+    ``jnp.where(keep, weight / keep_probability, 0)`` has two such equations: a `div` of a weight
+    that has passed no stage, and then a `select_n` of the scaled weight.
+    """
+    # The mask and the probability must be plain arrays.
+    tracked = [operand for operand in operands if is_tracked(operand)]
+    if len(tracked) != 1:
         return None
-    result: Any = equation.outvars[0].aval
-    # The division by the probability comes first, and `select_n` (`jnp.where`) masks its result.
-    # `weight.dropout` is the stage that the weight has passed, and None before the division.
+    (weight,) = tracked
+    if not isinstance(weight, WeightView) or not is_matrix(weight):
+        return None
     if equation.primitive.name == "div":
         is_dropout = weight is operands[0] and not weight.dropout and _is_probability(operands[1])
     else:
         is_dropout = equation.primitive.name == "select_n" and _is_scaled(weight)
-    return weight if is_dropout and result.shape == weight.like.shape else None
+    result_type: Any = equation.outvars[0].aval
+    return weight if is_dropout and result_type.shape == weight.like.shape else None
 
 
 def advance(weight: WeightView, values: jax.Array) -> WeightView:
-    """Moves a weight's view to the next DropConnect stage (scaled, then masked), with `values`."""
-    dropout = Dropout.MASKED if weight.dropout else Dropout.SCALED
-    # The view of a quantized weight has no `floats`; `WeightView.values` then reads the other
-    # field.
-    field = "gradient_source" if weight.floats is None else "floats"
-    return dataclasses.replace(weight, dropout=dropout, **{field: values})
+    """Returns a weight at its next DropConnect stage, whose result is the array `values`."""
+    stage = Dropout.MASKED if weight.dropout else Dropout.SCALED
+    # A quantized weight is recognized by having no `floats`, so its values go into another field.
+    if weight.floats is None:
+        return dataclasses.replace(weight, dropout=stage, gradient_source=values)
+    return dataclasses.replace(weight, dropout=stage, floats=values)
 
 
 def may_mask(equation: Any) -> bool:

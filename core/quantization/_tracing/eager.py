@@ -118,7 +118,7 @@ class WeightTrace(Trace):
             yield self._recording
 
     def stage_value(self, val: Any) -> Any:
-        """Makes an array of a constant."""
+        """Lets the parent trace turn a constant into an array; a weight's tracer stays as it is."""
         return val if self._owns(val) else self.parent.stage_value(val)
 
     def process_primitive(self, primitive: Any, tracers: Any, params: Any, /) -> Any:
@@ -144,31 +144,40 @@ class WeightTrace(Trace):
     def _process_function(self, rule: str, /, *arguments: Any, **options: Any) -> Any:
         """Handles a call or `shard_map`, whose Python body may close over weights.
 
-        The `Trace` method named `rule` stages the operation into a jaxpr, which the evaluator runs.
+        The operands do not show whether it does, so the operation is always traced to a jaxpr for
+        the evaluator. `rule` names the `Trace` method that JAX has called with `arguments` and
+        `options`, such as "process_call".
         """
-        returned = []
+        staged: Any = None
 
         def stage() -> list[Any]:
-            with take_current_trace() as staging:
-                returned.append(getattr(staging, rule)(*arguments, **options))
-            return [*returned[0]]
+            nonlocal staged
+            # Within `_evaluate`, the current trace is that of `jax.make_jaxpr`.
+            with take_current_trace() as staging_trace:
+                staged = getattr(staging_trace, rule)(*arguments, **options)
+            return [*staged]
 
         with set_current_trace(self.parent), _IS_RECORDED(False):
             results = self._evaluate(stage)
-        # Some rules return a list that also knows the tree of its arrays.
-        return returned[0].update(results) if hasattr(returned[0], "update") else results
+        # Some rules return JAX's flattened pytree, whose `update` replaces its leaves.
+        return staged.update(results) if hasattr(staged, "update") else results
 
     def _process_custom(self, rule: str, /, *arguments: Any, **options: Any) -> Any:
-        """Handles a `custom_jvp` or `custom_vjp` call; its operands are the last argument."""
+        """Handles a `custom_jvp` or `custom_vjp` call; `rule` names the `Trace` method for it.
+
+        Outside any transformation the derivative is not needed, so this is an ordinary call.
+        Under one, JAX lets either the function or its derivative run here, but not both. A call
+        with a weight needs both, so the whole model must be traced instead.
+        """
         if _only_evaluates(self.parent):
             return self._process_function(rule, *arguments, **options)
-        # Within this call, JAX lets either the function or its derivative run, but not both.
-        if any(map(self._owns, arguments[-1])):
+        operands = arguments[-1]
+        if any(map(self._owns, operands)):
             raise NeedsTracing
         with _IS_RECORDED(False):
             results = getattr(self.parent, rule)(*arguments, **options)
         # The parent trace has run the body, so the recording gets one placeholder for the call.
-        self._record(_OPAQUE, {}, arguments[-1], results)
+        self._record(_OPAQUE, {}, operands, results)
         return results
 
     process_call: Any = functools.partialmethod(_process_function, "process_call")
@@ -183,11 +192,14 @@ class WeightTrace(Trace):
     def _evaluate(self, function: Callable[..., Any], *operands: Any) -> list[Any]:
         """Traces `function` to a jaxpr, and has the evaluator run it on the tracked weights."""
         closed = jax.make_jaxpr(function)(*operands)
-        arrays = *closed.consts, *operands
-        arguments = [x.weight if self._owns(x) else x for x in arrays]
-        # What the function closed over becomes its first inputs.
         jaxpr = closed.jaxpr
-        program = FlatProgram([], [], [*jaxpr.constvars, *jaxpr.invars], jaxpr.eqns, jaxpr.outvars)
+        # What the function closed over may be weights too, so it becomes the first inputs.
+        inputs = [*jaxpr.constvars, *jaxpr.invars]
+        arrays = *closed.consts, *operands
+        program = FlatProgram(
+            constvars=[], consts=[], invars=inputs, eqns=jaxpr.eqns, outvars=jaxpr.outvars
+        )
+        arguments = [x.weight if self._owns(x) else x for x in arrays]
         results = [*map(self._wrap, self.evaluator.evaluate(program, arguments))]
         # A recording, if one is active, gets the whole jaxpr as one call.
         self._record(closed_call_p, {"call_jaxpr": program}, arrays, results)

@@ -28,9 +28,11 @@ class Effects:
     """Captures, undoes and replays what one call changes in the objects that it can reach."""
 
     def __init__(self, *reachable: Any, may_restart: bool = False):
-        """Snapshots the objects; with `may_restart`, also NumPy arrays and random generators.
+        """Snapshots all that is reachable from some objects, so that `undo` can restore it.
 
-        `undo` resets these too, and `commit` does not replay their changes.
+        With `may_restart`, the call may have to run a second time from the same state. `undo` then
+        also resets small NumPy arrays and random generators, whose changes `commit` does not
+        replay.
         """
         self._roots = [*reachable]
         self._copies: dict[int, tuple[Any, Any, objects.Contents]] = {}  # see `add_copy`
@@ -38,11 +40,11 @@ class Effects:
         self._before = _take_snapshot(nodes)
         self._after: list[tuple[Any, objects.Contents]] = []  # while the changes are undone
         self._trace_states = _find_trace_states(nodes)
-        # One function for each generator or array, which restores its present state. The two
-        # modules stand for their global generators.
-        self._resets = (
-            [*filter(None, map(_save_state, [*nodes, random, np.random]))] if may_restart else []
-        )
+        self._resets: list[Callable[[], Any]] = []
+        if may_restart:
+            for node in (*nodes, random, np.random):  # the modules have global generators
+                if reset := _save_state(node):
+                    self._resets.append(reset)
         self.has_iterators = any(isinstance(node, Iterator) for node in nodes)
         self.outputs: Any = None
         self.tracers: list[Any] = []
@@ -56,7 +58,11 @@ class Effects:
         return id(node) in self._copies
 
     def replace_leaves(self, tree: Any, replace: Callable[[Any], Any]) -> Any:
-        """Maps the leaves of a pytree, and copies only the containers in which one changes."""
+        """Returns a pytree with the nodes replaced for which `replace` returns another object.
+
+        Unlike `jax.tree.map`, it copies only the containers on the way to a replaced node. The
+        others stay the caller's own objects, and an object that occurs twice stays shared.
+        """
         # By id: each visited object, kept so that no other object gets its id, and its replacement.
         results: dict[int, tuple[Any, Any]] = {}
 
@@ -85,7 +91,8 @@ class Effects:
         self._move_to_current_trace()
         self.outputs = function()
         # A tracer may be in the outputs, in the caller's objects, or in the copies of `add_copy`.
-        nodes = objects.walk([self.outputs, self._roots, [x for _, x, _ in self._copies.values()]])
+        copies = [copy for _, copy, _ in self._copies.values()]
+        nodes = objects.walk([self.outputs, self._roots, copies])
         # The function may have created NNX objects, which must later move to the caller's trace.
         self._trace_states += _find_trace_states(nodes)
         with take_current_trace() as trace:
@@ -114,14 +121,15 @@ class Effects:
         # original, which also gets the changes that were made to the copy.
         for original, copy, before in self._copies.values():
             replacements[id(copy)] = lambda original=original: original
-            if not objects.are_same(before, after := objects.read(copy)):
+            after = objects.read(copy)
+            if not objects.are_same(before, after):
                 objects.write(original, _apply_changes(objects.read(original), before, after))
-        # In a list, since `substitute` edits in place and may have to replace the outputs
-        # themselves.
-        everything = [self.outputs, self._roots]
-        objects.substitute(everything, replacements)
+        # `substitute` edits in place, so the outputs need a list around them to be replaceable.
+        outputs_and_roots = [self.outputs, self._roots]
+        objects.substitute(outputs_and_roots, replacements)
         self._move_to_current_trace()
-        return everything[0]
+        outputs, _ = outputs_and_roots
+        return outputs
 
     def _move_to_current_trace(self) -> None:
         """Rebinds NNX objects to the current trace, the only one in which NNX lets them change."""
@@ -132,14 +140,17 @@ class Effects:
 def _apply_changes(
     original: objects.Contents, before: objects.Contents, after: objects.Contents
 ) -> objects.Contents:
-    """Returns `original` with the changes that turned its copy from `before` into `after`."""
-    # An entry that the call left alone keeps the original's value, since the copy may hold a tracer
-    # in its place. Entries that the call deleted are dropped.
-    changed = {
-        key: original[key] if key in before and value is before[key] else value
-        for key, value in after.items()
-    }
-    return {key: value for key, value in original.items() if key not in before} | changed
+    """Returns `original` with the changes that turned its copy from `before` into `after`.
+
+    If the original is {"w": array}, and the call turned its copy {"w": tracer} into
+    {"w": tracer, "loss": x}, the result is {"w": array, "loss": x}. Deleted entries are dropped.
+    """
+    # Entries that the copy never had cannot have been deleted from it.
+    contents = {key: value for key, value in original.items() if key not in before}
+    for key, value in after.items():
+        is_unchanged = key in before and value is before[key]
+        contents[key] = original[key] if is_unchanged else value
+    return contents
 
 
 def _save_state(node: Any) -> Callable[[], Any] | None:

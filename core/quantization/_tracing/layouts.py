@@ -44,24 +44,22 @@ class Layout:
 
     @classmethod
     def of_columns(cls, shape: Sequence[int], view: View) -> "Layout | None":
-        """A table whose embeddings are its columns; None unless a lookup takes columns."""
+        """Returns the layout of a table whose embeddings are its columns, given a lookup's `view`.
+
+        For ``table[:, ids]`` on a table [64, 1000], axis 0 is the inputs and axis 1 the outputs, so
+        that each token gets scales of its own. Returns None for other lookups, such as
+        ``table[ids]``.
+        """
         last = len(shape) - 1
-        # The parameter's axes that a dynamic index (a pick) selects along, such as that of the
-        # tokens.
-        picked = {_picked_axis(shape, pick.stride) for pick in view.picks if pick.stride}
-        # The axes that the view steps through statically lie within one embedding; they are the
-        # inputs.
-        displacements = [
-            _coordinate_offsets(shape, view.start, offsets) for offsets in view.offsets
-        ]
-        inputs = tuple(
-            n
-            for n in range(len(shape))
-            if any(displacement[n].any() for displacement in displacements)
-        )
-        if last not in picked or last in inputs or not inputs:
+        indexed_axes = _dynamically_indexed_axes(shape, view)
+        # The axes that the view steps through statically lie within one embedding.
+        stepped_axes = set()
+        for displacement in _displacements(shape, view):
+            stepped_axes.update(_changing_axes(displacement))
+        if last not in indexed_axes or last in stepped_axes or not stepped_axes:
             return None
-        stack = tuple(n for n in range(last) if n not in inputs)
+        inputs = tuple(sorted(stepped_axes))
+        stack = tuple(axis for axis in range(last) if axis not in inputs)
         return cls(tuple(shape), Axes(stack, inputs, (last,)))
 
     @classmethod
@@ -72,32 +70,40 @@ class Layout:
 
     @classmethod
     def of_product(cls, shape: Sequence[int], view: View, axes: Axes) -> "Layout | None":
-        """Infers a parameter's layout from a matmul that uses `view` with `axes`, or None."""
+        """Infers which axes of a parameter are the stack, inputs and outputs, from one matmul.
+
+        For ``x @ w[layer].T`` with `w` of shape [12, 256, 64], axis 0 is the stack, axis 2 the
+        inputs and axis 1 the outputs.
+
+        Args:
+            shape: the parameter's shape.
+            view: the matmul's weight operand, here ``w[layer].T``.
+            axes: the roles of the view's axes in the matmul.
+
+        Returns:
+            The layout, or None if the view does not consist of submatrices of any.
+        """
         # Split the parameter's axes where the view does, so that each part can have a single role.
         sizes = _split_axes(shape, view)
-        displacements = [
-            _coordinate_offsets(sizes, view.start, offsets) for offsets in view.offsets
-        ]
+        displacements = _displacements(sizes, view)
 
         def moved_by(view_axes: Sequence[int]) -> list[int]:
             """The parameter's axes that change along some axes of the view, each once."""
-            moved = [np.flatnonzero(displacements[axis].any(1)).tolist() for axis in view_axes]
+            moved = [_changing_axes(displacements[axis]) for axis in view_axes]
             return [*dict.fromkeys(itertools.chain(*moved))]
 
         stack, inputs, outputs = map(moved_by, axes)
-        if len({*stack, *inputs, *outputs}) < len(stack + inputs + outputs):  # an axis in two roles
+        assigned_axes = stack + inputs + outputs
+        if len(set(assigned_axes)) < len(assigned_axes):  # an axis in two roles
             return None
-        # The axes that a dynamic index (a pick) selects along, such as the layer of a scan.
-        picked = {_picked_axis(sizes, pick.stride) for pick in view.picks if pick.stride}
         # Axes that the view holds fixed, such as that of layers, join the stack.
-        fixed_axes = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
-        if not outputs:  # with a single column, the remaining axes are outputs, not a stack
-            outputs, fixed_axes = (
-                [n for n in fixed_axes if n not in picked],
-                [n for n in fixed_axes if n in picked],
-            )
+        fixed_axes = [axis for axis in range(len(sizes)) if axis not in assigned_axes]
+        if not outputs:
+            # The view is one column, such as `w[:, 0]`, so a statically fixed axis is the outputs.
+            indexed_axes = _dynamically_indexed_axes(sizes, view)
+            outputs = [axis for axis in fixed_axes if axis not in indexed_axes]
+            fixed_axes = [axis for axis in fixed_axes if axis in indexed_axes]
         layout = cls(tuple(sizes), Axes((*fixed_axes, *stack), tuple(inputs), tuple(outputs)))
-        # The inference holds only if the view consists of submatrices of this layout.
         return layout if layout.find(view, axes) else None
 
     @property
@@ -117,95 +123,116 @@ class Layout:
 
     def arrange(self, parameter: Any) -> Any:
         """Rearranges a parameter into its stack of matrices ``[..., in, out]``."""
-        return parameter.reshape(self.shape).transpose(sum(self.axes, ())).reshape(self.matrices)
+        order = (*self.axes.stack, *self.axes.inputs, *self.axes.outputs)
+        return parameter.reshape(self.shape).transpose(order).reshape(self.matrices)
 
     def restore(self, matrices: Any) -> Any:
-        """Undoes `arrange`, up to a reshape."""
-        order = sum(self.axes, ())
-        return matrices.reshape([self.shape[axis] for axis in order]).transpose(np.argsort(order))
+        """Undoes `arrange`, but returns the layout's `shape`, which may split the parameter's."""
+        order = (*self.axes.stack, *self.axes.inputs, *self.axes.outputs)
+        unmerged = matrices.reshape([self.shape[axis] for axis in order])
+        return unmerged.transpose(np.argsort(order))
 
     def locate(self, view: View) -> list[View] | None:
         """Returns the matrix index, row index and column index of each element of a view.
 
-        Each of the three is itself a `View`, whose flat indices are these numbers. Returns None if
-        they cannot be written in that form.
+        In a stack of matrices [3, 4, 5], the element (i, j) of ``w[2, :, 1:3]`` has the matrix 2,
+        the row i and the column 1 + j. Each of the three is returned as a `View`, whose flat
+        indices are these numbers. Returns None if they cannot be written in that form.
         """
         first_coordinates = np.array(np.unravel_index(view.start, self.shape))
-        displacements = [
-            _coordinate_offsets(self.shape, view.start, offsets) for offsets in view.offsets
-        ]
-        # Bound the coordinates that the view reaches, first by its offsets, then by its picks.
+        displacements = _displacements(self.shape, view)
+
+        # Coordinates are sums of displacements only if no axis carries over to the next. So bound
+        # the coordinates that the view reaches, first by its offsets, then by its dynamic indices.
         lowest = first_coordinates + sum(displacement.min(1) for displacement in displacements)
         highest = first_coordinates + sum(displacement.max(1) for displacement in displacements)
-        picks = []
+        moving_picks = []
         for pick in view.picks:
-            if pick.fill_value is not None:  # it moves no element
+            if pick.fill_value is not None:  # it only flags indices that are out of bounds
                 continue
             axis = _picked_axis(self.shape, pick.stride)
-            # A dynamic index must move by whole steps along one axis.
-            step, remainder = divmod(pick.stride, math.prod(self.shape[axis + 1 :]))
-            if remainder:
+            axis_stride = math.prod(self.shape[axis + 1 :])
+            step, remainder = divmod(pick.stride, axis_stride)
+            if remainder:  # it moves along more than one axis
                 return None
-            (highest if step > 0 else lowest)[axis] += step * (pick.choices - 1)
-            picks.append((axis, step, pick))
-        if np.any(lowest < 0) or np.any(highest >= self.shape):  # one axis carries over to the next
+            farthest_move = step * (pick.choices - 1)
+            if step > 0:
+                highest[axis] += farthest_move
+            else:
+                lowest[axis] += farthest_move
+            moving_picks.append((axis, step, pick))
+        if np.any(lowest < 0) or np.any(highest >= self.shape):
             return None
 
-        def flat_index(role: tuple[int, ...]) -> View:
+        def flat_index(role_axes: tuple[int, ...]) -> View:
             """Returns each element's row-major index within the axes of one role."""
-            strides = np.zeros(len(self.shape), int)
-            for n, axis in enumerate(role):
-                strides[axis] = math.prod(self.shape[later] for later in role[n + 1 :])
-            role_picks = (
-                pick._replace(stride=int(step * strides[n]))
-                for n, step, pick in picks
-                if strides[n]
+            strides = np.zeros(len(self.shape), int)  # zero for the axes of other roles
+            for n, axis in enumerate(role_axes):
+                strides[axis] = math.prod(self.shape[later] for later in role_axes[n + 1 :])
+            offsets = tuple(strides @ displacement for displacement in displacements)
+            start = int(strides @ first_coordinates)
+            picks = tuple(
+                pick._replace(stride=int(step * strides[axis]))
+                for axis, step, pick in moving_picks
+                if strides[axis]
             )
-            return View(
-                tuple(strides @ displacement for displacement in displacements),
-                int(strides @ first_coordinates),
-                tuple(role_picks),
-            )
+            return View(offsets, start, picks)
 
         return [*map(flat_index, self.axes)]
 
     def find(self, view: View, axes: Axes) -> list[View] | None:
-        """Like `locate`, but only for a view that a matmul can use as stored submatrices.
+        """Locates a matmul's weight operand among the matrices, if it consists of submatrices.
 
-        The matrix, row and column indices must each vary only along the view's axes of that role.
-        Rows and columns must be static, and no row may repeat.
+        Only then can the matmul use the quantized matrices as they are stored. For a matrix `w` of
+        [in, out], ``x @ w[:, :8]`` qualifies, but ``x @ w.T`` sums over the stored columns.
+
+        Args:
+            view: the weight operand.
+            axes: the roles of the view's axes in the matmul.
+
+        Returns:
+            The matrix, row and column indices of the view's elements, as from `locate`; or None.
         """
         located = self.locate(view)
         if located is None:
             return None
         _, rows, columns = located
-        if rows.picks or columns.picks:
+        if rows.picks or columns.picks:  # only the choice of the matrix may be dynamic
             return None
-        if any(moving_axes(index) - set(role) for index, role in zip(located, axes, strict=True)):
-            return None
+        # The row index may vary only along the view's input axes, and likewise for the other roles.
+        for index, role_axes in zip(located, axes, strict=True):
+            if not moving_axes(index) <= set(role_axes):
+                return None
         row_numbers = elements(rows, axes.inputs)
-        return located if len(np.unique(row_numbers)) == row_numbers.size else None
+        repeats_rows = len(np.unique(row_numbers)) < row_numbers.size
+        return None if repeats_rows else located
 
     def find_cuts(self, view: View, axes: Axes) -> tuple[int, list[int]] | None:
-        """Where to cut a view that joins several matrices into one, so that `find` finds the parts.
+        """Finds where to split a matmul's weight operand that joins several stored matrices.
 
-        Returns an axis of the view and the indices at which a new matrix begins; None if there is
-        no such axis, or if cutting would not help.
+        If a stack [2, 4, 5] is multiplied as one matrix [8, 5], the result is (0, [4]): split axis
+        0 of the view at index 4. `axes` are the roles of the view's axes in the matmul.
+
+        Returns None if there is no such axis, or if the parts would not be submatrices either.
         """
         if (located := self.locate(view)) is None:
             return None
-        cuts = {}
+        matrix_indices, _, _ = located
+        cuts_by_axis = {}
         for axis in (*axes.inputs, *axes.outputs):
-            # The matrix index of each position along this axis, relative to the first position.
-            matrices = located[0].offsets[axis]
-            starts = (np.flatnonzero(np.diff(matrices)) + 1).tolist()
-            if starts and len(starts) + 1 == len(np.unique(matrices)):  # each is contiguous
-                cuts[axis] = starts
-        # Cutting helps only if the part before all first cuts can be multiplied as it is stored.
-        first_ends = [cuts[axis][0] if axis in cuts else None for axis in range(len(view.shape))]
-        first_part = view.cut([slice(end) for end in first_ends])
-        if cuts and first_part and self.find(first_part, axes):
-            return next(iter(cuts.items()))
+            matrix_by_position = matrix_indices.offsets[axis]  # [0, 0, 0, 0, 1, 1, 1, 1] above
+            cuts = (np.flatnonzero(np.diff(matrix_by_position)) + 1).tolist()
+            is_each_contiguous = len(cuts) + 1 == len(np.unique(matrix_by_position))
+            if cuts and is_each_contiguous:
+                cuts_by_axis[axis] = cuts
+
+        # Splitting helps only if the first part can be multiplied as it is stored.
+        first_slices = [slice(None)] * len(view.shape)
+        for axis, cuts in cuts_by_axis.items():
+            first_slices[axis] = slice(cuts[0])
+        first_part = view.cut(first_slices)
+        if cuts_by_axis and first_part and self.find(first_part, axes):
+            return next(iter(cuts_by_axis.items()))
         return None
 
 
@@ -217,40 +244,69 @@ def moving_axes(view: View) -> set[int]:
 def elements(view: View, axes: Sequence[int]) -> Any:
     """Returns a view's flat indices along `axes`, with all other axes at position 0.
 
-    The result is a NumPy array, or a JAX array if the view has dynamic indices.
+    For the whole of a [2, 3] array, the axes (0, 1) give [[0, 1, 2], [3, 4, 5]], and (0,) gives
+    [0, 3]. The result is a NumPy array, or a JAX array if the view has dynamic indices.
     """
     flat = np.array(view.start)
     for axis in axes:
         flat = np.add.outer(flat, view.offsets[axis])
-    # Add the dynamic indices. Those that are arrays are reduced to `axes` like the offsets.
-    for indices, stride, *_ in view.picks:
+    for pick in view.picks:
+        indices = pick.indices  # a scalar, or an array with the axes of the view
         if indices.ndim:
-            others = [axis for axis in range(indices.ndim) if axis not in axes]
-            indices = indices.transpose(*axes, *others)[..., *[0] * len(others)]
-        flat = jnp.asarray(flat, jnp.int32) + indices * stride
+            other_axes = [axis for axis in range(indices.ndim) if axis not in axes]
+            first_of_others = [0] * len(other_axes)
+            indices = indices.transpose(*axes, *other_axes)[..., *first_of_others]
+        flat = jnp.asarray(flat, jnp.int32) + indices * pick.stride
     return flat
 
 
 def _split_axes(shape: Sequence[int], view: View) -> list[int]:
-    """Splits a parameter's axes at the view's strides, such as features into (heads, size)."""
-    # The row-major strides of the parameter's axes, and its size. A stride of the view joins them
-    # only if it nests with all of them; the ratios of neighbors are then the new axis sizes.
-    boundaries = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
-    strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
-    strides += [abs(pick.stride) for pick in view.picks]
-    for stride in filter(None, strides):
-        if all(stride % boundary == 0 or boundary % stride == 0 for boundary in boundaries):
-            boundaries.add(stride)
-    descending = sorted(boundaries, reverse=True)
+    """Returns a parameter's shape with its axes split wherever a view splits them.
+
+    A parameter [64, 32] that is viewed as [4, 64, 8], with 4 heads of size 8, gives [64, 4, 8].
+    """
+    # A shape is equivalent to its size and its row-major strides: {2048, 32, 1} for [64, 32].
+    strides = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
+    view_strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
+    view_strides += [abs(pick.stride) for pick in view.picks]
+    for new in filter(None, view_strides):
+        # Each stride must divide the next larger one, since their ratio is the size of an axis.
+        if all(new % stride == 0 or stride % new == 0 for stride in strides):
+            strides.add(new)
+    descending = sorted(strides, reverse=True)
     return [outer // inner for outer, inner in itertools.pairwise(descending)] or [1]
 
 
-def _coordinate_offsets(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
-    """Converts flat offsets from `start` to coordinate differences, ``[axes, offsets]``."""
-    coordinates = np.array(np.unravel_index(start + offsets, shape))
-    return coordinates - coordinates[:, :1]
+def _displacements(shape: Sequence[int], view: View) -> list[np.ndarray]:
+    """Returns how the coordinates in a parameter of `shape` change along each axis of a view.
+
+    Each array is ``[parameter axes, length of the view's axis]``, relative to the view's first
+    element. Axis 0 of a transposed [2, 3] matrix gives [[0, 0, 0], [0, 1, 2]].
+    """
+    displacements = []
+    for offsets in view.offsets:
+        coordinates = np.array(np.unravel_index(view.start + offsets, shape))
+        displacements.append(coordinates - coordinates[:, :1])
+    return displacements
+
+
+def _changing_axes(displacement: np.ndarray) -> list[int]:
+    """Lists the parameter's axes that change, given ``[parameter axes, positions]`` of changes."""
+    return np.flatnonzero(displacement.any(1)).tolist()
+
+
+def _dynamically_indexed_axes(shape: Sequence[int], view: View) -> set[int]:
+    """Returns the axes of a parameter that a view indexes dynamically, as by layer or by token."""
+    return {_picked_axis(shape, pick.stride) for pick in view.picks if pick.stride}
 
 
 def _picked_axis(shape: Sequence[int], stride: int) -> int:
-    """Returns the axis of a row-major `shape` that a step of `stride` elements moves along."""
-    return next((n for n in range(len(shape)) if math.prod(shape[n + 1 :]) <= abs(stride)), 0)
+    """Returns the axis of a row-major `shape` that a step of `stride` elements moves along.
+
+    In the shape [3, 4, 5], a stride of 20 moves along axis 0, and one of 5 or 10 along axis 1.
+    """
+    for axis in range(len(shape)):
+        axis_stride = math.prod(shape[axis + 1 :])
+        if axis_stride <= abs(stride):
+            return axis
+    return 0

@@ -97,21 +97,29 @@ class Adapter(NamedTuple):
 
     def is_served_like(self, other: "Adapter") -> bool:
         """Tells whether two adapters are equal once dropout is off."""
-        is_same_scale = have_same_scale(self.scale, other.scale)
-        if not (self.has_dropout or other.has_dropout) or not is_same_scale:
-            return self == other
-        # With dropout, the scales may differ by a rounding error; all other fields must be equal.
-        return self._replace(scale=other.scale, has_dropout=other.has_dropout) == other
+        either_has_dropout = self.has_dropout or other.has_dropout
+        # Dropout's division by a probability may change the scale by a rounding error.
+        if either_has_dropout and have_same_scale(self.scale, other.scale):
+            return self._replace(scale=other.scale, has_dropout=other.has_dropout) == other
+        return self == other
 
     def as_merged(self, base: str) -> MergedAdapter:
-        """Returns what the packed weight with the path `base` records of this adapter."""
-        # The record has paths relative to the deepest parent that W, A and B have in common.
+        """Returns the record of this adapter that the packed weight with the path `base` keeps.
+
+        Its paths are relative to the deepest parent of W, A and B, so they stay valid if the layer
+        moves: "mlp/kernel", "mlp/lora/a" and "mlp/lora/b" become "kernel", "lora/a" and "lora/b".
+        """
         parents = ["", *(base[: n + 1] for n, letter in enumerate(base) if letter == "/")]
-        start = max(len(x) for x in parents if self.down.startswith(x) and self.up.startswith(x))
+        common_parents = [x for x in parents if self.down.startswith(x) and self.up.startswith(x)]
+        start = max(map(len, common_parents))
         return MergedAdapter(base[start:], self.down[start:], self.up[start:], self.scale)
 
     def make_update(self, down: jax.Array, up: jax.Array) -> Update:
-        """Arranges the values of A and B as matrices."""
+        """Returns the `Update` s A B for the parameters A (`down`) and B (`up`).
+
+        Its factors are float32 matrices on every device. They pass no gradients, since A and B get
+        theirs from the adapter's own branch.
+        """
         base_layout, down_layout, up_layout = self.layouts
         down, up = (
             sharding.replicate(jax.lax.stop_gradient(jnp.asarray(x, jnp.float32)))
@@ -136,7 +144,7 @@ def select_bypassed(adapters: Adapters) -> Adapters:
 
 
 def is_low_rank(rank: Any, sides: Sequence[Any]) -> bool:
-    """Whether two factors of this rank are smaller than a matrix with these sides."""
+    """Whether a rank is at most half of a matrix's shorter side; False for symbolic sizes."""
     is_static = all(type(size) is int for size in (rank, *sides))
     return is_static and rank <= _MAX_RANK_SHARE * min(sides)
 
@@ -169,28 +177,38 @@ def bind_for_gradients(
 ) -> Sequence[Any]:
     """Runs a custom-derivative call with merged LoRA adapters; only its tangents are meaningful.
 
-    The rule cannot be rewritten, and would count a merged adapter twice. So one factor gets the
-    value zero: with A = 0 the rule gives all gradients but B's, and with B = 0 it gives that one.
+    The call computes x W + s x A B, and its derivative rule cannot be rewritten. With a merged W,
+    the gradient of x would count the adapter twice. So the call runs with A = 0, which gives the
+    right gradients of all operands but B, whose gradient is then zero. A second run with B = 0
+    adds that of B.
 
     Args:
         call: its equation.
         arrays: its operands, in which the base weights are merged already.
-        names: the path of each operand that is a weight.
+        names: the path of each operand that is a weight, and None for the others.
         adapters: the model's merged adapters.
     """
-    stop = jax.lax.stop_gradient
-    downs = {x.down for x in adapters.values()}
-    ups = {x.up for x in adapters.values() if x.down in names and x.up in names}
-    pairs = [*zip(arrays, names, strict=True)]
-    # `x - stop(x)` has the value zero and the tangent of x. This pass has A = 0.
-    results = bind(call, [x - stop(x) if name in downs else x for x, name in pairs])
-    if not ups:
+    stop_gradient = jax.lax.stop_gradient
+
+    def zero_with_tangent(x: Any) -> Any:
+        return x - stop_gradient(x)
+
+    down_names = {adapter.down for adapter in adapters.values()}
+    up_names = {x.up for x in adapters.values() if x.down in names and x.up in names}
+    named_arrays = [*zip(names, arrays, strict=True)]
+
+    with_zero_down = [zero_with_tangent(x) if name in down_names else x for name, x in named_arrays]
+    results = bind(call, with_zero_down)
+    if not up_names:
         return results
-    # The second pass has B = 0, and all other operands stopped, so it adds only B's tangent.
-    up_results = bind(call, [x - stop(x) if name in ups else stop(x) for x, name in pairs])
+    with_zero_up = [
+        zero_with_tangent(x) if name in up_names else stop_gradient(x) for name, x in named_arrays
+    ]
+    up_results = bind(call, with_zero_up)
+    # Integer results have no tangents to add.
     return [
-        first + second if jnp.issubdtype(first.dtype, jnp.inexact) else first
-        for first, second in zip(results, up_results, strict=True)
+        result + up_result if jnp.issubdtype(result.dtype, jnp.inexact) else result
+        for result, up_result in zip(results, up_results, strict=True)
     ]
 
 

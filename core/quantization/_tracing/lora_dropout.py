@@ -55,28 +55,32 @@ class DropoutSearch:
         return None if known is None or known.is_random else known.mean
 
     def find_masking(self, equation: JaxprEqn, operands: Sequence[Any]) -> Masking | None:
-        """Describes an equation that zeroes random elements of an array; None for any other."""
+        """Recognizes ``mask * x`` and ``where(mask, x, 0)`` with a random mask; else None."""
         name = _name_operation(equation)
         if name == "mul":
-            # Candidates for (mask, array); either factor may be the mask.
-            pairs = [operands, operands[::-1]]
-        elif name in ("select_n", "_where") and len(operands) == 3:
-            # `jnp.where` has the operands (mask, if true, if false); `select_n` swaps the last two.
-            mask, kept, dropped = operands if name == "_where" else (operands[n] for n in (0, 2, 1))
-            pairs = [(mask, kept)] if self.find_constant(dropped) == 0 else []
+            left, right = operands
+            return self._as_masking(left, mask=right) or self._as_masking(right, mask=left)
+        if name == "_where" and len(operands) == 3:
+            mask, if_true, if_false = operands
+        elif name == "select_n" and len(operands) == 3:
+            mask, if_false, if_true = operands
         else:
             return None
-        for mask, array in pairs:
-            known = self._describe(mask)
-            if known is not None and known.is_random and self._describe(array) is None:
-                return Masking(array, mask, known.mean)
+        return self._as_masking(if_true, mask) if self.find_constant(if_false) == 0 else None
+
+    def _as_masking(self, array: Any, mask: Any) -> Masking | None:
+        """Returns a `Masking` if `mask` is random and `array` is neither a mask nor a constant."""
+        known_mask = self._describe(mask)
+        if known_mask is not None and known_mask.is_random and self._describe(array) is None:
+            return Masking(array, mask, known_mask.mean)
         return None
 
     def _describe(self, array: Any) -> _Known | None:
         """Returns the mean of a scalar constant or a tracked array; None for any other array."""
         if isinstance(array, int | float | np.ndarray | np.generic) and np.ndim(array) == 0:
             return _Known(float(np.real(array)), is_random=False)
-        return self._known.get(id(array), (None, None))[1]
+        _, known = self._known.get(id(array), (None, None))
+        return known
 
     def _evaluate(self, equation: JaxprEqn, operands: list[_Known | None]) -> _Known | None:
         """Computes the mean of an equation's result from its operands' means; None if unknown."""
@@ -84,7 +88,7 @@ class DropoutSearch:
         # The call inside `jax.random.bernoulli`; its last operand is the probability of a one.
         if name == "_bernoulli":
             probability = operands[-1]
-            return probability and _Known(probability.mean, is_random=True)
+            return None if probability is None else _Known(probability.mean, is_random=True)
         if name in _MOVES:
             return operands[0]
         if name not in _ARITHMETIC:

@@ -32,10 +32,13 @@ from .views import View
 
 
 def find_merged(weights: Mapping[str, Any]) -> dict[str, MergedAdapter]:
-    """Returns the adapter merged into each packed weight, with its paths made absolute."""
+    """Returns the adapter merged into each packed weight, with its paths made absolute.
+
+    If the weight "mlp/kernel" records the relative paths "kernel", "lora_a" and "lora_b", its
+    factors are "mlp/lora_a" and "mlp/lora_b". A weight that has been renamed is left out.
+    """
     merged = {}
     for key, weight in weights.items():
-        # `adapter.base` is the end of the weight's path, below the common parent of W, A and B.
         if not is_stored(weight) or weight.adapter is None or not key.endswith(weight.adapter.base):
             continue
         adapter, parent = weight.adapter, key.removesuffix(weight.adapter.base)
@@ -58,7 +61,12 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
         keys: the paths of its first arguments.
         weights: the packed weights and the model's matrices A and B, by path; others are ignored.
     """
-    merged = {key: x for key, x in find_merged(weights).items() if {x.down, x.up} <= {*weights}}
+    # A model without the factors has no adapter to switch, so any call of it is right.
+    merged = {
+        key: adapter
+        for key, adapter in find_merged(weights).items()
+        if adapter.down in weights and adapter.up in weights
+    }
     if not merged:
         return
     types = [variable.aval for variable in open_jaxpr(program)[0].invars]
@@ -94,14 +102,14 @@ def _is_applied_as_trained(
     adapter: MergedAdapter, survey: Survey, shapes: Mapping[str, Any]
 ) -> bool:
     """Whether a call applies a merged adapter at its trained scale, or never uses its weight."""
-    uses = survey.uses.get(adapter.base, [])
-    found = None
-    if adapter.base in survey.adapter_search.list_adapted():
-        found = survey.adapter_search.describe(adapter.base, shapes, len(uses))
-    # `found` is an `Adapter`, a string with the reason why it cannot be merged, or None.
-    if isinstance(found, Adapter):
-        return have_same_scale(found.scale, adapter.scale)
-    # An adapter that the search cannot describe, as in other shards, may be applied as trained.
-    if found is not None and survey.uses.get(adapter.up):
-        return True
-    return not uses
+    base_uses = survey.uses.get(adapter.base, [])
+    search = survey.adapter_search
+    if adapter.base in search.list_adapted():
+        adapter_or_reason = search.describe(adapter.base, shapes, len(base_uses))
+        if isinstance(adapter_or_reason, Adapter):
+            return have_same_scale(adapter_or_reason.scale, adapter.scale)
+        # The call has an adapter whose scale the search cannot tell, as when it is sharded
+        # differently. If the call uses B, it may well be right, and is accepted.
+        if survey.uses.get(adapter.up):
+            return True
+    return not base_uses

@@ -52,7 +52,15 @@ class LoraPlan:
     _missed: frozenset[str] = frozenset()  # the base weights that `warn_if_missed` has named
 
     def __init__(self, policy: Policy, edition: Edition, *, is_required: bool, only_sums: bool):
-        """`is_required` stands for `lora=True`; `only_sums` leaves all forms but W + A B alone."""
+        """Starts with no adapters seen.
+
+        Args:
+            policy: the rules that say which base weights are quantized.
+            edition: the release whose rules apply.
+            is_required: whether the user passed `lora=True`. Merging is then on from the start,
+                and an adapter that cannot be merged is an error.
+            only_sums: merge only where the model computes W + A B itself.
+        """
         self._only_sums = only_sums
         self.policy, self._edition, self.is_required = policy, edition, is_required
         self.merges = is_required
@@ -74,68 +82,90 @@ class LoraPlan:
     def find(
         self, survey: Survey, shapes: Mapping[str, tuple[int, ...]], paths: Mapping[str, str]
     ) -> dict[str, Adapter]:
-        """Returns the mergeable adapters of a `Survey` of all matrices, by base weight.
+        """Returns the adapters of one call that can be merged, by the key of their base weight.
 
-        `paths` maps the survey's keys, which the result also uses, to paths in the model. Adapters
-        that cannot be merged raise or are logged.
+        An adapter that cannot be merged raises under `lora=True`, and is logged otherwise.
+
+        Args:
+            survey: how the call uses all its matrices.
+            shapes: their shapes, by key.
+            paths: their paths in the model, by key.
         """
         adapters = {}
         for key in survey.adapter_search.list_adapted():
-            # An `Adapter`, or a string with the reason why it cannot be merged.
             found = survey.adapter_search.describe(key, shapes, len(survey.uses[key]))
-            if self._only_sums and not (isinstance(found, Adapter) and found.is_added_to_weight):
+            is_sum = isinstance(found, Adapter) and found.is_added_to_weight
+            if self._only_sums and not is_sum:
                 continue
             name = paths[key]
             is_quantized = self.policy.weight(name) is not None
-            if isinstance(found, Adapter):
-                # Earlier releases merged only adapters of low rank.
-                if not found.has_low_rank and not self._edition.merges_any_adapter:
-                    continue
-                found = self._find_obstacle(found, is_quantized=is_quantized) or found
-            if isinstance(found, Adapter):
-                # An adapter that an earlier call could not merge stays separate in all calls.
-                adapters |= {} if name in self._separate else {key: found}
-            elif is_quantized:
-                self._give_up(name, found)
+            if not isinstance(found, Adapter):  # the reason why it cannot be merged
+                if is_quantized:
+                    self._give_up(name, found)
+                continue
+            if not found.has_low_rank and not self._edition.merges_any_adapter:
+                continue
+            if obstacle := self._find_obstacle(found, is_quantized=is_quantized):
+                if is_quantized:
+                    self._give_up(name, obstacle)
+            elif name not in self._separate:  # what one call could not merge, none may
+                adapters[key] = found
+
         # A scale of zero switches an adapter off. Saving reports weights that ran without theirs.
         with_active_adapter = {key for key, adapter in adapters.items() if adapter.scale}
         self.switched_off |= {paths[key] for key in survey.uses if key not in with_active_adapter}
-        if not self.is_required:
-            return adapters
-        # With `lora=True`, report matrices that are named like LoRA factors but belong to no
-        # adapter that was found, and models in which no call has shown an adapter.
-        non_factors = [paths[key] for key in survey.uses if key not in list_factors(adapters)]
-        missed = [x for x in non_factors if _FACTOR_NAME.search(x) and self.policy.weight(x)]
-        if missed or (non_factors and not adapters and not self.seen):
+        if self.is_required:
+            self._log_if_not_found(survey, adapters, paths)
+        return adapters
+
+    def _log_if_not_found(
+        self, survey: Survey, adapters: Adapters, paths: Mapping[str, str]
+    ) -> None:
+        """Logs that `lora=True` seems to have missed an adapter, given those found in a call.
+
+        The signs are a quantized matrix that is named like a LoRA factor but belongs to none of
+        `adapters`, or a model in which no call has shown any adapter.
+        """
+        factors = list_factors(adapters)
+        other_matrices = [paths[key] for key in survey.uses if key not in factors]
+        missed = [x for x in other_matrices if _FACTOR_NAME.search(x) and self.policy.weight(x)]
+        has_no_adapter = not adapters and not self.seen
+        if missed or (other_matrices and has_no_adapter):
             self._warn(
                 f"`lora=True` found no adapter to merge in {abridge(missed) or 'this call'}. It "
                 f"merges only dense layers of the form {_FORMS}, where W, A and B are all "
                 "parameters. Add other adapters and their base weights to `keep` to leave them in "
                 "float."
             )
-        return adapters
 
     def warn_if_missed(
         self, jaxpr: Any, keys: Sequence[str], found: Adapters, paths: Mapping[str, str]
     ) -> None:
-        """Reports the adapter-like branches of a jaxpr that `find` missed; a guess is only logged.
+        """Reports what looks like a LoRA adapter by its data flow, but is not going to be merged.
 
-        `keys` names the jaxpr's first arguments, and `paths` maps each matrix's key to its path.
+        Each quantized base weight is reported once. The report is a warning under `lora=True` if
+        some branch surely is an adapter, and otherwise a log message.
+
+        Args:
+            jaxpr: the call.
+            keys: the names of the jaxpr's first arguments.
+            found: the adapters that `find` returned for this call.
+            paths: each matrix's path in the model, by key.
         """
         matrices = {position: key for position, key in enumerate(keys) if key in paths}
         factors = {*list_factors(found)}
         missed, is_certain = {}, False
         for branch in sorted(self._find_branches(jaxpr, matrices)):
             base, down, up = paths[branch.base], paths[branch.down], paths[branch.up]
-            # `down` and `up` are the factors A and B. Each quantized base weight is reported once.
-            is_merged = {branch.down, branch.up} <= factors
-            if not is_merged and self.policy.weight(base) and base not in self._missed:
-                missed[base] = f"{base} ({down} and {up})"
-                is_certain |= branch.is_certain or bool(_FACTOR_NAME.search(down))
-                # This call leaves the adapter unmerged, so later calls and the saved model must
-                # too.
-                if not self.is_required and branch.base not in found:
-                    self._keep_separate(base)
+            is_merged = branch.down in factors and branch.up in factors
+            if is_merged or not self.policy.weight(base) or base in self._missed:
+                continue
+            missed[base] = f"{base} ({down} and {up})"
+            if branch.is_certain or _FACTOR_NAME.search(down):
+                is_certain = True
+            # This call leaves the adapter unmerged, so later calls and the saved model must too.
+            if not self.is_required and branch.base not in found:
+                self._keep_separate(base)
         if not missed:
             return
         self._missed |= {*missed}
@@ -178,7 +208,7 @@ class LoraPlan:
         return _QUANTIZED_INPUTS if adapter.is_added_to_weight and quantizes_inputs else None
 
     def _give_up(self, name: str, reason: str) -> None:
-        """Raises for an adapter that cannot be merged; by default, leaves it separate."""
+        """Raises for an adapter that cannot be merged if `lora=True`; else leaves it separate."""
         problem = f"cannot merge the adapter of {name}, because {reason}."
         remedy = f"Write the layer as {_FORMS}, or add the weight to `keep` to leave it in float."
         if reason == _QUANTIZED_INPUTS:
@@ -206,15 +236,19 @@ class LoraPlan:
 
 
 def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> LoraPlan | None:
-    """Returns the plan for the argument `lora` of a public function; None if nothing is merged."""
-    if lora is not None:
-        return LoraPlan(policy, edition, is_required=True, only_sums=False) if lora else None
-    # `lora=None` is automatic: another runtime's format needs one matrix, so all adapters are
-    # merged for it. Otherwise only sums W + A B are, unless an earlier release's rules apply.
-    is_for_runtime = any(isinstance(x, RuntimeFormat) for _, x in policy.weights)
+    """Returns the plan for the argument `lora` of a public function; None if nothing is merged.
+
+    True merges all adapters, and False none. None merges them only where a single matrix is needed:
+    in the format of another runtime, and where the model computes W + A B itself.
+    """
+    if lora:
+        return LoraPlan(policy, edition, is_required=True, only_sums=False)
+    if lora is not None or not edition.merges_lora:
+        return None
+    is_for_runtime = any(isinstance(quantizer, RuntimeFormat) for _, quantizer in policy.weights)
     only_sums = edition.keeps_lora_branches and not is_for_runtime
     # A sum cannot be merged if its inputs are quantized; see `_find_obstacle`.
-    if not edition.merges_lora or (only_sums and any(x for _, x in policy.activations)):
+    if only_sums and any(quantizer for _, quantizer in policy.activations):
         return None
     return LoraPlan(policy, edition, is_required=False, only_sums=only_sums)
 
@@ -232,11 +266,17 @@ def _is_likely_adapter(branch: Branch) -> bool:
 
 def choose_for_saving(plans: Iterable[LoraPlan]) -> dict[str, Adapter]:
     """Returns the adapter of each weight, on which all calls of some models must agree."""
+    seen: list[tuple[str, Adapter]] = []
+    for plan in plans:
+        for name, variants in plan.seen.items():
+            seen += [(name, adapter) for adapter in variants]
+    # A weight's first variant is chosen. One without dropout is best, since its scale is exact.
+    seen.sort(key=lambda pair: (pair[1].has_dropout, pair[1].scale))
+
     chosen: dict[str, Adapter] = {}
-    seen = [(name, x) for plan in plans for name, variants in plan.seen.items() for x in variants]
-    # A call without dropout has the exact scale of the served model.
-    for name, adapter in sorted(seen, key=lambda pair: (pair[1].has_dropout, pair[1].scale)):
-        if not chosen.setdefault(name, adapter).is_served_like(adapter):
+    for name, adapter in seen:
+        first = chosen.setdefault(name, adapter)
+        if not first.is_served_like(adapter):
             raise ValueError(
                 f"{name} was used with different LoRA adapters or scales, so it is unclear which "
                 "adapter to merge. Call `quantize` on the float model again, run the new model "

@@ -54,10 +54,18 @@ def read(node: Any) -> Contents:
         return {"__self__": node.__self__}
     if type(node) is functools.partial:
         return {"func": node.func, "args": node.args, "keywords": node.keywords}
-    # None for an object whose attributes must not be read, such as one of JAX or NumPy.
     slots = ("cell_contents",) if isinstance(node, types.CellType) else _find_slots(type(node))
-    if slots is None:
-        return dict(enumerate(_flatten_one_level(node)[0])) if is_pytree(node) else {}
+    if slots is not None:
+        return _read_attributes(node, slots)
+    # The attributes of a foreign object are not read, but it may be a pytree with children.
+    if is_pytree(node):
+        children, _ = _flatten_one_level(node)
+        return dict(enumerate(children))
+    return {}
+
+
+def _read_attributes(node: Any, slots: tuple[str, ...]) -> Contents:
+    """Returns the entries of an object's `__dict__` and its `slots`, bypassing its own getters."""
     contents = {}
     for name in ("__dict__", *slots):
         with contextlib.suppress(AttributeError, ValueError):  # a slot or cell may be empty
@@ -96,7 +104,8 @@ def rebuild(node: Any, contents: Contents) -> Any:
         # Bypasses the constructor, whose signature differs for a named tuple.
         return tuple.__new__(type(node), contents.values())
     if not is_mutable(node):
-        return _flatten_one_level(node)[1].unflatten(contents.values())
+        _, structure = _flatten_one_level(node)
+        return structure.unflatten(contents.values())
     is_container = isinstance(node, dict | list | collections.deque)
     new = copy.copy(node) if is_container else object.__new__(type(node))
     write(new, contents)
@@ -148,9 +157,11 @@ def substitute(root: list[Any], replacements: Mapping[int, Callable[[], Any]]) -
 
 
 def is_made_at_run_time(kind: type) -> bool:
-    """Tells whether a class only bears the name of the standard module whose code created it.
+    """Tells whether a class is the user's, although its `__module__` names a standard module.
 
-    A call of a metaclass gives "abc"; `types.new_class` and `make_dataclass` give "types".
+    A class that is created dynamically gets the module whose code created it: "abc" from a call of
+    `ABCMeta`, and "types" from `types.new_class`. Unlike that module's own classes, it is no
+    attribute of the module.
     """
     if kind.__module__ not in ("abc", "types"):
         return False

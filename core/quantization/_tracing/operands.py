@@ -93,9 +93,10 @@ def list_views(values: Sequence[Any]) -> list[WeightView]:
 
 
 def is_matrix(value: Any) -> bool:
-    """Whether a value is a weight with two or more real axes, as a `Concatenation` needs.
+    """Whether a value is a tracked weight that extends along two or more axes.
 
-    Broadcast axes do not count, and a weight that is indexed by an array is excluded.
+    Broadcast axes and those of size 1 do not count. Rows that are looked up by an array of indices
+    are no matrix. A `Concatenation` always is one, since its parts are.
     """
     if not isinstance(value, WeightView):
         return isinstance(value, Concatenation)
@@ -104,27 +105,43 @@ def is_matrix(value: Any) -> bool:
 
 
 def multiply_parts(options: Any, place: int, axis: int, x: Any, *parts: Any) -> jax.Array:
-    """Computes a `dot_general` of `x` with the concatenation of `parts` along `axis`, by parts.
+    """Computes a `dot_general` of `x` with concatenated matrices, by one matmul for each part.
 
-    `place` is the concatenation's operand position, 0 or 1, and `options` are the equation's
-    params.
+    So each part can stay quantized on its own. If A and B are joined along their outputs, the
+    result is ``concatenate([x @ A, x @ B], -1)``. Along their inputs, it is ``x1 @ A + x2 @ B``,
+    where x1 and x2 are the matching slices of `x`.
+
+    Args:
+        options: the params of the `dot_general` equation.
+        place: 0 if the concatenation is the left operand, 1 if it is the right one.
+        axis: the axis along which the parts are concatenated.
+        x: the other operand.
+        *parts: the matrices.
     """
-    contracted, batch = dimensions = options["dimension_numbers"]
+    dimensions = options["dimension_numbers"]
+    contracted, batch = dimensions  # each has the axes of the left and of the right operand
+    is_x_left = place == 1
+    x_place = 0 if is_x_left else 1
 
     def multiply(x: Any, part: Any) -> jax.Array:
-        left, right = (x, part) if place else (part, x)
+        left, right = (x, part) if is_x_left else (part, x)
         dtype = options["preferred_element_type"]
         return jax.lax.dot_general(left, right, dimensions, options["precision"], dtype)
 
-    non_free = [(*contracted[side], *batch[side]) for side in (0, 1)]
-    if axis not in non_free[place]:
-        # A free axis: concatenate the results, whose axes are (batch, left free, right free).
-        num_leading_axes = x.ndim - len(contracted[0]) if place else len(batch[0])
-        result_axis = num_leading_axes + sum(n not in non_free[place] for n in range(axis))
+    # The axes that the two operands have in common, in corresponding order.
+    paired_axes = (*contracted[place], *batch[place])
+    x_paired_axes = (*contracted[x_place], *batch[x_place])
+
+    if axis not in paired_axes:
+        # The result's axes are the batch axes, then the left and the right operand's free axes.
+        first_free_axis = x.ndim - len(contracted[0]) if is_x_left else len(batch[0])
+        earlier_free_axes = [n for n in range(axis) if n not in paired_axes]
+        result_axis = first_free_axis + len(earlier_free_axes)
         return jnp.concatenate([multiply(x, part) for part in parts], result_axis)
-    # A contracted or batch axis: split `x` to match, then sum or concatenate the results.
+
+    x_axis = x_paired_axes[paired_axes.index(axis)]
     ends = [*itertools.accumulate(part.shape[axis] for part in parts)]
-    x_parts = jnp.split(x, ends[:-1], non_free[1 - place][non_free[place].index(axis)])
+    x_parts = jnp.split(x, ends[:-1], x_axis)
     products = [*map(multiply, x_parts, parts)]
     if axis in contracted[place]:
         return sum(products[1:], products[0])

@@ -176,7 +176,9 @@ class Plan(Opaque):
     @property
     def _lora_argument(self) -> bool | None:
         """The `lora` argument in effect: True (required), None (automatic) or False (off)."""
-        return self.lora is not None and (self.lora.is_required or None)
+        if self.lora is None:
+            return False
+        return True if self.lora.is_required else None
 
     @property
     def merges_lora(self) -> bool:
@@ -203,7 +205,11 @@ class Plan(Opaque):
         return lora.merge(adapters, params)
 
     def log_hidden_uses(self, survey: Survey, paths: Mapping[str, str]) -> None:
-        """Logs the weights whose matmuls a barrier or a concatenation hides, after `record`."""
+        """Logs the weights whose matmuls an `optimization_barrier` or a concatenation hides.
+
+        Call it after `record`, since only decided weights are considered. `paths` maps the names in
+        `survey`, which may be those of a submodule, to paths in the model.
+        """
         decisions = {name: x for (name, _), x in self._decisions.items()}
         decided_paths = {key: name for key, name in paths.items() if name in decisions}
         recipes.log_hidden_uses(survey, decided_paths, decisions)
@@ -258,23 +264,27 @@ class Plan(Opaque):
         return is_fixed or recipes.may_round(self.policy.weight(name), parameter)
 
     def tracks(self, name: str, parameter: Any) -> bool:
-        """Whether the reader must track a parameter: it is selected, or may be a LoRA factor."""
+        """Whether a call must trace a parameter's uses: it is selected, or may be a LoRA factor."""
         may_be_factor = self.lora is not None and bool(find_matrices({name: parameter}))
         return may_be_factor or name in self.merged_factors or self.covers(name, parameter)
 
     def learns(self, name: str, clip: str) -> bool:
-        """Whether the quantizers of the weight `name` learn the parameter `clip`.
+        """Whether the policy gives the weight `name` a learned clipping threshold named `clip`.
 
-        `clip` is a key of `name_clips`, such as "input_clip_low".
+        `clip` is "weight_" or "input_", followed by the name of a parameter of the weight's or its
+        input's quantizer, as in "input_clip_low".
         """
-        weight_or_input, _, key = clip.partition("_")
+        weight_or_input, _, parameter_name = clip.partition("_")
         quantizer = self.policy.weight(name)
+        # Only a quantized weight has quantized inputs.
         if quantizer is not None and weight_or_input == "input":
             quantizer = activations.find_quantizer(self.policy, self.sites, name)
         if quantizer is None:
             return False
-        size = max(quantizer.blocks.size, 1)  # fits whole LSTM gates or scale groups
-        return key in jax.eval_shape(quantizer.init, jax.ShapeDtypeStruct((size, size), "float32"))
+        # Only the names of the parameters matter, so any matrix of whole blocks will do.
+        size = max(quantizer.blocks.size, 1)
+        dummy_matrix = jax.ShapeDtypeStruct((size, size), "float32")
+        return parameter_name in jax.eval_shape(quantizer.init, dummy_matrix)
 
     def propose(self, name: str, shape: Shape, survey: Survey, key: str) -> Recipe | str:
         """Returns the recipe that a weight's uses call for, or the reason why it stays in float.
@@ -295,20 +305,20 @@ class Plan(Opaque):
     def record(self, decisions: Decisions, *, replaces: bool = False) -> None:
         """Stores the decisions for undecided weights, and warns once if many stay in float.
 
-        With `replaces`, new recipes also overwrite earlier decisions.
+        `decisions` are by (path, shape). Earlier decisions stay, except that with `replaces`, new
+        recipes overwrite them.
         """
         # Raises if a weight that the policy explicitly names would stay in float.
         recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         new = {key: decision for key, decision in decisions.items() if self.find(*key) is None}
         for (name, shape), decision in new.items():
-            # Under `shard_map`, remember how the shard was quantized. A `Grid` has fixed levels
-            # already.
+            # Under `shard_map`, the full weight must follow its shard, unless its levels are fixed.
             if not isinstance(decision, Grid):
                 self._note_shard(name, shape, decision)
         self._decisions = decisions | self._decisions
         if replaces:
             self._decisions |= {key: x for key, x in decisions.items() if isinstance(x, Recipe)}
-        if self.kind is not None:  # a function's plan is for its own `QuantizedNetwork` alone
+        if self.kind is not None:  # a plain function has no kind, and shares no decisions
             self._publish()
         if not self._has_warned:
             by_name = {name: x for (name, _), x in self._decisions.items()}
@@ -322,27 +332,29 @@ class Plan(Opaque):
         Traced values are skipped. Reading values takes time, so each weight is examined once,
         unless `again`. No weight is reported twice.
         """
-        # Skip the weights that were reported; without `again`, all that were examined.
         skipped = self._warned_weights if again else self._examined
-        weights = {
-            name: (value, recipe)
-            for name, value in params.items()
-            if name not in skipped and constants.is_at_hand(value)
-            if isinstance(recipe := self.keep_zeros(name, self.find(name, value.shape)), Recipe)
-        }
-        self._examined |= {*weights}
+        to_examine = {}
+        for name, value in params.items():
+            if name in skipped or not constants.is_at_hand(value):
+                continue
+            decision = self.keep_zeros(name, self.find(name, value.shape))
+            if isinstance(decision, Recipe):
+                to_examine[name] = value, decision
+        self._examined |= {*to_examine}
         # Shards of the outputs rescale their inputs separately, and so may differ from the full
         # weight.
         output_sharded = [
-            name for name, (_, recipe) in weights.items() if self._joins_outputs(name, recipe)
+            name for name, (_, recipe) in to_examine.items() if self._joins_outputs(name, recipe)
         ]
-        self._warned_weights |= structure.warn_of_losses(weights, output_sharded)
+        self._warned_weights |= structure.warn_of_losses(to_examine, output_sharded)
 
     def _joins_outputs(self, name: str, recipe: Recipe) -> bool:
         """Whether `recipe` is for a full weight that was trained in shards of its output axis."""
-        of_shard = self._shards[name].decision if name in self._shards else None
-        outputs = recipe.layout.matrices[-1]
-        return isinstance(of_shard, Recipe) and of_shard.layout.matrices[-1] < outputs
+        shard = self._shards.get(name)
+        if shard is None or not isinstance(shard.decision, Recipe):
+            return False
+        num_shard_outputs = shard.decision.layout.matrices[-1]
+        return num_shard_outputs < recipe.layout.matrices[-1]
 
     def note_call(self, params: Mapping[str, Any]) -> None:
         """Records, before a call runs, whether it trains and which weights must not be rotated.
@@ -363,7 +375,8 @@ class Plan(Opaque):
     def find_zeros(self, params: Mapping[str, Any], *, again: bool) -> None:
         """Exempts weights with structural zeros from the rotation, until training has begun.
 
-        Reading the values takes time, so an array is only read once, unless `again`.
+        The rotation would fill the zeros of a triangular or banded matrix with errors. Reading the
+        values takes time, so the same array is read only once, unless `again`.
         """
         if self._has_trained or not self.edition.keeps_structural_zeros:
             return
@@ -373,13 +386,18 @@ class Plan(Opaque):
             for name, x in params.items()
             if isinstance(self.policy.weight(name), Stepped) and candidates.is_large(x)
         }
-        # Under `jax.jit` or `jax.grad` the parameters are tracers; read the concrete arrays behind
-        # them.
-        for name, array in jit_arguments.find_sources(rotated).items() if rotated else ():
-            if constants.is_at_hand(array) and (again or self._array_ids.get(name) != id(array)):
-                self._array_ids = {**self._array_ids, name: id(array)}
+        if not rotated:
+            return
+        # Under `jax.jit` or `jax.grad`, `find_sources` gives the concrete arrays behind tracers.
+        for name, array in jit_arguments.find_sources(rotated).items():
+            was_read = self._array_ids.get(name) == id(array)
+            if not constants.is_at_hand(array) or (was_read and not again):
+                continue
+            self._array_ids = {**self._array_ids, name: id(array)}
+            if zeros.has_structural_zeros(array):
+                self._unrotated |= {name}
+            else:
                 self._unrotated -= {name}
-                self._unrotated |= {name} if zeros.has_structural_zeros(array) else set()
 
     def keep_zeros[AnyDecision: Decision | None](
         self, name: str, decision: AnyDecision
@@ -394,7 +412,11 @@ class Plan(Opaque):
         return decision
 
     def note_small(self, name: str, parameter: Any) -> None:
-        """Records a matrix that is too small to quantize, as it may be a shard of a large one."""
+        """Records a matrix that is too small to quantize, as it may be a shard of a large one.
+
+        If a call under `shard_map` leaves the shards in float, packing must leave the full weight
+        in float too, however large it is.
+        """
         is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
         is_noted = name in self._shards and self._shards[name].shape == parameter.shape
         if is_too_small and not is_noted and find_matrices({name: parameter}):
@@ -403,29 +425,41 @@ class Plan(Opaque):
     def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
         """Records a decision made under `shard_map` or `pmap`, so that the full weight follows it.
 
-        If an earlier decision takes precedence and differs, this warns instead.
+        Earlier calls may have decided for the full weight, or for shards of another shape. A
+        training call overrules them, and so does the first sharded call before training. Any other
+        call leaves them in place, and warns if it quantizes differently.
         """
-        if not (mesh_sizes := tensor_parallelism.find_mesh_sizes()):
+        mesh_sizes = tensor_parallelism.find_mesh_sizes()
+        if not mesh_sizes:  # the call is not mapped over devices
             return
         shard = Shard(shape, decision, mesh_sizes)
-        # Earlier decisions that this one may contradict: for the full weight, and for another
-        # sharding.
-        full_keys = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
+
+        # The (path, shape) keys of the earlier decisions that this one may contradict.
+        full_weight_keys = [
+            (path, decided_shape)
+            for path, decided_shape in self._decisions
+            if path == name and shard.is_part_of(decided_shape)
+        ]
         earlier_shard = self._shards.get(name)
-        other_split_keys = (
-            [(name, earlier_shard.shape)]
-            if earlier_shard and shard.is_other_split(earlier_shard)
-            else []
-        )
-        # Training decides. Until it begins, so does the first call on shards.
-        has_priority = self._is_training or not (earlier_shard or self._has_trained)
+        other_shard_keys = []
+        if earlier_shard and shard.is_other_split(earlier_shard):
+            other_shard_keys.append((name, earlier_shard.shape))
+
+        is_first_decision = not earlier_shard and not full_weight_keys
+        has_priority = self._is_training or (not earlier_shard and not self._has_trained)
         overrules = self.is_provisional or (has_priority and self.edition.follows_training_shards)
-        if overrules or not (earlier_shard or full_keys):
-            self._forget([*full_keys, *other_split_keys])
+        if is_first_decision or overrules:
+            self._forget([*full_weight_keys, *other_shard_keys])
             self._shards = {**self._shards, name: shard}
             return
-        differs = not all(_agree(shard.join(key[1]), self._decisions[key]) for key in full_keys)
-        if differs or (earlier_shard and other_split_keys and not shard.rounds_like(earlier_shard)):
+
+        agrees = all(
+            _agree(shard.join(full_shape), self._decisions[name, full_shape])
+            for _, full_shape in full_weight_keys
+        )
+        if agrees and earlier_shard and other_shard_keys:
+            agrees = shard.rounds_like(earlier_shard)
+        if not agrees:
             user_warnings.warn(
                 f"This call quantizes {name} differently from an earlier call, because its "
                 "sharding has changed. `pack_model` uses the earlier quantization, so the saved "
@@ -448,21 +482,28 @@ class Plan(Opaque):
             ]
 
     def _publish(self) -> None:
-        """Shares the decisions process-wide, so that an equal model can be packed uncalled."""
+        """Registers the decisions process-wide, so that an equal model can be packed uncalled."""
         if self.lora is not None and self.lora.merges:
             _ADAPTED.setdefault(self._model, set()).add(self.lora)
         registered = _DECISIONS_BY_MODEL.setdefault(self._model, [])
-        if (self.policy, self._decisions) not in registered:
-            # Modules of linen share their variables.
-            if isinstance(self.kind, type):
-                _warn_of_conflict(self._decisions, [x for of, x in registered if of == self.policy])
-            registered.append((self.policy, self._decisions))
+        if (self.policy, self._decisions) in registered:
+            return
+        # Instances of one Linen class may run on the same variables, so they should agree.
+        is_linen_class = isinstance(self.kind, type)
+        if is_linen_class:
+            _warn_of_conflict(self._decisions, self._list_registered_decisions())
+        registered.append((self.policy, self._decisions))
+
+    def _list_registered_decisions(self) -> list[Decisions]:
+        """Lists what this process has decided for equal models with the same policy."""
+        registered = _DECISIONS_BY_MODEL.get(self._model, [])
+        return [decisions for policy, decisions in registered if policy == self.policy]
 
     def complete(self, shapes: Mapping[str, Shape]) -> None:
         """Prepares for packing: fills in missing decisions from equal models, and checks them.
 
-        Raises if a weight's decision is ambiguous or was made for another shape. Warns of weights
-        that no call has used.
+        `shapes` are those of the weights to pack, by path. Raises if a weight's decision is
+        ambiguous or was made for another shape. Warns of weights that no call has used.
         """
         for name, shape in shapes.items():
             shard = self._shards.get(name)
@@ -472,21 +513,7 @@ class Plan(Opaque):
                     "joined into one packed weight. Apply `quantize` to the function that contains "
                     "the `shard_map`, or add this weight to `keep` to leave it in float."
                 )
-        # The decisions of other instances of this model, with the same policy, in this process.
-        peer_decisions = _DECISIONS_BY_MODEL.get(self._model, [])
-        peer_decisions = [
-            decisions for policy, decisions in peer_decisions if policy == self.policy
-        ]
-        inherited: Decisions = {}
-        for key in (key for key in shapes.items() if self.find(*key) is None):
-            choices = [decisions[key] for decisions in peer_decisions if key in decisions]
-            if any(choice != choices[0] for choice in choices):
-                raise ValueError(
-                    f"cannot tell how to quantize {key[0]}: other instances of this model quantize "
-                    f"it in different ways. {_REMEDY}"
-                )
-            inherited |= {key: choices[0]} if choices else {}
-        self._decisions = inherited | self._decisions
+        self._decisions = self._inherit_decisions(shapes) | self._decisions
         if shapes and not self._decisions:
             raise ValueError(
                 "cannot tell which weights to quantize, because no call has shown yet how the "
@@ -512,6 +539,24 @@ class Plan(Opaque):
                 "that you trained before `pack_model`, or add these weights to `keep` to leave "
                 "them in float."
             )
+
+    def _inherit_decisions(self, shapes: Mapping[str, Shape]) -> Decisions:
+        """Returns what equal models decided for this plan's undecided weights; they must agree."""
+        registered = self._list_registered_decisions()
+        inherited: Decisions = {}
+        for name, shape in shapes.items():
+            if self.find(name, shape) is not None:
+                continue
+            key = name, shape
+            choices = [decisions[key] for decisions in registered if key in decisions]
+            if any(choice != choices[0] for choice in choices):
+                raise ValueError(
+                    f"cannot tell how to quantize {name}: other instances of this model quantize "
+                    f"it in different ways. {_REMEDY}"
+                )
+            if choices:
+                inherited[key] = choices[0]
+        return inherited
 
 
 def _is_differentiating() -> bool:
@@ -601,17 +646,22 @@ def find_matrices(params: Mapping[str, Any]) -> dict[str, Shape]:
 
 
 def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan | None:
-    """Finds the plan under which this process has called a model; None unless it is unique.
+    """Rebuilds the plan under which this process has called a model; None unless it is unique.
 
-    `take_params(plan)` returns the model's parameters without the clipping thresholds of that
-    plan's policy; their shapes identify the model. `kind` is the module class, or None for any.
+    This serves callers that have only a model's parameters. The returned plan has the model's
+    policy and edition; `Plan.complete` later fetches its decisions.
+
+    Args:
+        kind: the module class, or None for any.
+        take_params: given a candidate plan, returns the parameters by path, without the clipping
+            thresholds that its policy adds. The shapes of their matrices identify the model.
     """
     found = []
-    # Rebuild a plan for each registered model and policy, and keep the distinct plans that fit.
-    for model, known in _DECISIONS_BY_MODEL.items():
+    for model, registered in _DECISIONS_BY_MODEL.items():
         if kind not in (None, model.kind):
             continue
-        for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
+        for policy, _ in registered:
+            plan = Plan(policy, edition=model.edition)
             plan.kind = model.kind
             plan.choose_lora(model.lora)
             is_new = not any(plan == other and plan.kind == other.kind for other in found)
@@ -621,44 +671,56 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
 
 
 def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
-    """Pairs each `Parameter` that its plan quantizes with its decision, ready for packing.
+    """Prepares a model's float weights for packing, by pairing each with how to quantize it.
 
-    The result maps the keys of `by_path` to `Trainable`s: float weights with their clips and their
-    `Recipe` or `Grid`. LoRA adapters are merged into these weights, so the result also has zeros
-    for each matrix B.
+    Args:
+        by_path: the model's weights. Entries that are no `Parameter` are quantized already.
+
+    Returns:
+        The entries to replace. Each weight to quantize is a `Trainable`: its float value, with any
+        LoRA adapter merged, its clipping thresholds, and its `Recipe` or `Grid`. The matrix B of
+        each merged adapter is zeros.
     """
-    # By key: the values that merging changes, and the recipes that record a merged adapter.
-    merged, merged_recipes = {}, {}
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
-    # Each plan once, by identity, since plans with different decisions can compare equal.
-    for plan in {id(x.plan): x.plan for x in parameters.values()}.values():
-        plan_params = {x.name: x.value for x in parameters.values() if x.plan is plan}
-        # Settle the decisions, check the final values for zeros that matter, and merge the
-        # adapters.
-        plan.complete({name: x.shape for name, x in plan_params.items() if plan.covers(name, x)})
-        plan.find_zeros(plan_params, again=True)
-        plan.examine(plan_params, again=True)
+    # Submodules may have different plans. Go by identity, since unlike plans can compare equal.
+    plans = {id(x.plan): x.plan for x in parameters.values()}
+    merged_values, merged_recipes = {}, {}
+    for plan in plans.values():
+        # A plan knows a weight by its `name`, which may differ from its key in `by_path`.
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
-        merged |= {keys[name]: value for name, value in plan.merge_adapters(plan_params).items()}
+        values = {name: parameters[key].value for name, key in keys.items()}
+        plan.complete({name: x.shape for name, x in values.items() if plan.covers(name, x)})
+        # The values may have changed since a call last read them.
+        plan.find_zeros(values, again=True)
+        plan.examine(values, again=True)
+
+        for name, value in plan.merge_adapters(values).items():
+            merged_values[keys[name]] = value
+        # A recipe records the merged adapter, so that calls of the packed model can be checked.
         adapters = plan.find_adapters()
         for name in adapters.keys() & keys.keys():
             if isinstance(recipe := parameters[keys[name]].decision, Recipe):
                 merged_recipes[keys[name]] = recipe.merging(name, adapters)
-    # A decision that is a string is the reason for staying in float. Raise if that holds for all
-    # decided weights, and no entry of `by_path` is quantized already.
+
+    has_quantized_entries = len(parameters) < len(by_path)
+    if not has_quantized_entries:
+        _raise_if_all_float(parameters)
+
+    replacements = dict(merged_values)
+    for key, parameter in parameters.items():
+        if isinstance(decision := parameter.decision, Recipe | Grid):
+            merged = parameter._replace(value=merged_values.get(key, parameter.value))
+            replacements[key] = merged.with_rounding(merged_recipes.get(key, decision))
+    return replacements
+
+
+def _raise_if_all_float(parameters: Mapping[str, Parameter]) -> None:
+    """Raises if some weights have a reason to stay in float, and none is to be quantized."""
     reasons = {key: x.decision for key, x in parameters.items() if isinstance(x.decision, str)}
-    is_quantized = (isinstance(x.decision, Recipe | Grid) for x in parameters.values())
-    if reasons and len(parameters) == len(by_path) and not any(is_quantized):
+    if reasons and not any(isinstance(x.decision, Recipe | Grid) for x in parameters.values()):
         name, reason = next(iter(reasons.items()))
         raise ValueError(
             "nothing is quantized, because the model's first call left all weights in float: "
             f"{name} is {reason}. The first call determines which weights are quantized, so make "
             "it `init` or a regular forward pass."
         )
-    return merged | {
-        key: x._replace(value=merged.get(key, x.value)).with_rounding(
-            merged_recipes.get(key, x.decision)
-        )
-        for key, x in parameters.items()
-        if isinstance(x.decision, Recipe | Grid)
-    }

@@ -70,7 +70,7 @@ class Planner:
         return any(self.plan(body) is not body for body in _bodies(equation))
 
     def _search(self, closed: Any) -> Any:
-        """Implements `plan`, without its cache."""
+        """Returns a jaxpr with each attention as one `AttentionStep`; itself if it has none."""
         if not _has_exponential(closed):  # true of most calls, and quicker to see
             return closed
         # Attention may span nested calls, so the search runs on one flat list of equations.
@@ -160,13 +160,9 @@ class _KernelCall:
     def run(self) -> jax.Array:
         """Calls the kernel; returns its float32 result in the original function's layout."""
         attention = self.attention
-        # Labels name the axes, as in an einsum. `_varying` is called here for its side effect: its
-        # search for broadcasts splits the label of repeated heads, so it comes before all else.
-        terms = [term for each in attention.adjustments for term in (each.operand, each.fill)]
-        for operand in filter(None, (attention.key, attention.value, *terms)):
-            self._varying(operand)
+        self._split_repeated_labels()
         axes, query_labels = self._axes_of_queries()
-        head_axes = [axis for axis in axes if axis != query_labels]
+        head_axes = [axis for axis in axes if axis != query_labels]  # batch and heads
 
         # `size_labels` run along one query or key, `value_labels` along one value, and `key_labels`
         # along the sequence of keys.
@@ -176,12 +172,13 @@ class _KernelCall:
         value, value_axis = self._arrange_sequence(
             attention.value, head_axes, attention.value_labels
         )
-        terms, last_mask = self._fold((*head_axes, query_labels, attention.key_labels))
+        scores_layout = (*head_axes, query_labels, attention.key_labels)
+        terms, last_mask = self._fold(scores_layout)
 
-        layout = (*axes, attention.value_labels)
-        result = jax.ShapeDtypeStruct(tuple(map(labels.count, layout)), jnp.float32)
-        query_axis = axes.index(query_labels) - len(layout)
-        output = jax.ffi.ffi_call(calls.ATTENTION, result, vmap_method="expand_dims")(
+        output_layout = (*axes, attention.value_labels)
+        output_type = jax.ShapeDtypeStruct(tuple(map(labels.count, output_layout)), jnp.float32)
+        query_axis = axes.index(query_labels) - len(output_layout)  # counted from the end
+        output = jax.ffi.ffi_call(calls.ATTENTION, output_type, vmap_method="expand_dims")(
             query,
             key,
             value,
@@ -195,55 +192,84 @@ class _KernelCall:
         if attention.zeroes_hidden:
             sees_keys = jnp.any(last_mask, axis=-1, keepdims=True)
             output = jnp.where(jnp.moveaxis(sees_keys, -2, query_axis), output, 0)
-        # The function replaces weights of NaN by zero.
         if attention.zeroes_nan:
-            # Weights of NaN spoil a whole row, so its first element shows them, at little cost.
-            # NaN that comes from the values must stay.
-            has_finite_values = jnp.isfinite(value[..., :1]).all(value_axis)
-            has_nan_weights = jnp.isnan(output[..., :1]) & jnp.expand_dims(
-                has_finite_values, query_axis
-            )
-            output = jnp.where(has_nan_weights, 0, output)
-        return labels.rearrange(output, layout, finest(*layout), attention.layout)
+            output = _zero_rows_of_nan_weights(output, query_axis, value, value_axis)
+        return labels.rearrange(output, output_layout, finest(*output_layout), attention.layout)
+
+    def _split_repeated_labels(self) -> None:
+        """Splits, in place, the label of each axis that `jnp.repeat` has made.
+
+        If 2 key heads are repeated for 8 query heads, the heads' label splits into sizes 2 and 4.
+        The search for broadcasts does that as a side effect. It must precede any other use of the
+        labels, so that all layouts have the same ones.
+        """
+        operands: list[Operand | None] = [self.attention.key, self.attention.value]
+        for adjustment in self.attention.adjustments:
+            operands += [adjustment.operand, adjustment.fill]
+        for operand in operands:
+            if operand is not None:
+                self._varying(operand)
 
     def _axes_of_queries(self) -> tuple[list[Labels], Labels]:
-        """Returns the query's leading axes in order, and the one that is the kernel's row axis.
+        """Chooses the query's leading axes for the kernel, and which of them indexes its rows.
 
-        The order follows the query's memory layout, to avoid a copy. The row axis is the longest
-        one along which keys and values do not vary.
+        Queries that lie in memory as [batch, time, heads, size] give the axes batch, time and
+        heads, in that order to avoid a copy. The rows of one matmul must share their keys and
+        values, so the row axis is the longest one along which these do not vary. That is usually
+        time; in a decoding step of grouped-query attention, it is the heads of a group.
         """
         attention = self.attention
         value_labels = finest(attention.value_labels)
-        # Labels name axes, as in an einsum. These are the result's, but for those along one value.
         leading_labels = [label for label in finest(*attention.layout) if label not in value_labels]
         in_memory = self._memory_order(attention.query)
+        # Labels that the result has, but the query lacks, come first.
         order = [label for label in leading_labels if label not in in_memory]
         order += [label for label in in_memory if label in leading_labels]
         axes: list[Labels] = [(label,) for label in order]
-        # Rows share their keys and values. In a step of decoding they are the heads of a group.
+
         head_labels = {*self._varying(attention.key), *self._varying(attention.value)}
         axes_sharing_keys = [(label,) for label in order if label not in head_labels]
-        # Without such an axis, one of size 1, which has no labels, is appended.
-        return (
-            (axes, max(axes_sharing_keys, key=labels.count))
-            if axes_sharing_keys
-            else ([*axes, ()], ())
-        )
+        if axes_sharing_keys:
+            return axes, max(axes_sharing_keys, key=labels.count)
+        single_row: Labels = ()  # an axis without labels has size 1
+        return [*axes, single_row], single_row
 
     def _arrange_sequence(
         self, operand: Operand, head_axes: list[Labels], size_labels: Labels
     ) -> tuple[jax.Array, int]:
-        """Arranges keys or values; also returns their sequence's axis, counted from the end."""
-        key_labels, in_memory = finest(self.attention.key_labels), self._memory_order(operand)
-        # To avoid a copy, the sequence's axis goes after the head axes that precede it in memory.
-        outer = in_memory[: in_memory.index(key_labels[0])]
-        position = max((n + 1 for n, axis in enumerate(head_axes) if axis[0] in outer), default=0)
-        layout = (*head_axes[:position], key_labels, *head_axes[position:], size_labels)
-        kept = (*self._varying(operand), *key_labels, *size_labels)
+        """Arranges keys or values for the kernel, leaving their sequence axis where it lies.
+
+        Keys that lie in memory as [batch, time, heads, size] keep that order, which avoids a copy,
+        and their sequence axis is -3.
+
+        Args:
+            operand: the keys or the values.
+            head_axes: the labels of the batch and head axes, in the query's order.
+            size_labels: the labels along one key or value, which form the last axis.
+
+        Returns:
+            The array, and its sequence axis as a negative index.
+        """
+        sequence_labels = finest(self.attention.key_labels)
+        in_memory = self._memory_order(operand)
+        before_sequence = in_memory[: in_memory.index(sequence_labels[0])]
+        # The sequence goes after the last head axis that precedes it in memory.
+        position = 0
+        for index, axis in enumerate(head_axes):
+            if axis[0] in before_sequence:
+                position = index + 1
+        layout = (*head_axes[:position], sequence_labels, *head_axes[position:], size_labels)
+        kept = (*self._varying(operand), *sequence_labels, *size_labels)
         return self._arrange(operand, layout, kept), position - len(layout)
 
     def _fold(self, layout: Layout) -> tuple[_Terms, Any]:
-        """Folds the scores' scales, biases and masks into `_Terms`; also returns the last mask."""
+        """Folds all scales, biases and masks of the scores into the kernel's four terms.
+
+        After each adjustment, the scores are ``where(visible, scale * query @ key.T + bias, fill)``
+        again. For example, adding b and then dividing by 8 gives the scale 1 / 8 and the bias
+        b / 8. `layout` is that of the scores. Also returns the last mask, which is true for the
+        keys that it shows, or None if there is no mask.
+        """
 
         def arrange(operand: Operand) -> Any:
             # A term that varies along any part of the keys' axis must keep all of that axis.
@@ -251,31 +277,31 @@ class _KernelCall:
             along_keys = key_labels if set(key_labels).intersection(varying) else ()
             return self._arrange(operand, layout, (*varying, *along_keys))
 
-        # The scores so far are where(visible, scale * product + bias, fill); each adjustment keeps
-        # that form.
         ones = np.ones([1] * len(layout), np.float32)
-        visible, scale, bias, fill = ones > 0, ones, 0 * ones, 0 * ones
-        mask = None
-        # `kind` is arithmetic, or says whether a true mask means to "show" or "hide" a key. Only a
-        # mask has `hidden_scores`, the scores that it gives hidden keys.
-        for kind, operand, hidden_scores in self.attention.adjustments:
-            term = arrange(operand)
-            # Arithmetic, which also changes the scores of keys that are hidden.
-            if hidden_scores is None:
-                apply = _ARITHMETIC[kind]
-                scale = apply(scale, term) if kind in ("mul", "div") else scale
+        visible = np.ones_like(ones, bool)
+        scale, bias, fill = ones, np.zeros_like(ones), np.zeros_like(ones)
+        last_mask = None
+        for adjustment in self.attention.adjustments:
+            term = arrange(adjustment.operand)
+            follows_mask = last_mask is not None
+            if adjustment.fill is None:  # a scale or a bias
+                apply = _ARITHMETIC[adjustment.kind]
+                if adjustment.kind in ("mul", "div"):
+                    scale = apply(scale, term)
                 bias = apply(bias, term)
-                fill = fill if mask is None else apply(fill, term)
-            elif mask is None:  # the first mask
-                visible = mask = term if kind == "show" else ~term
-                fill = arrange(hidden_scores)
-            else:
-                mask = term if kind == "show" else ~term
-                visible, fill = visible & mask, jnp.where(mask, fill, arrange(hidden_scores))
-        if self.attention.zeroes_nan and mask is None:
-            # Exports mask by adding -inf, but the kernel skips only keys that are not visible.
+                if follows_mask:  # the scores of hidden keys change too
+                    fill = apply(fill, term)
+            else:  # a mask, which is true either for the keys to "show" or for those to "hide"
+                last_mask = term if adjustment.kind == "show" else ~term
+                if follows_mask:
+                    visible = visible & last_mask
+                    fill = jnp.where(last_mask, fill, arrange(adjustment.fill))
+                else:
+                    visible, fill = last_mask, arrange(adjustment.fill)
+        if self.attention.zeroes_nan and last_mask is None:
+            # ONNX exports mask by adding -inf, but the kernel skips only keys that are not visible.
             visible, fill = bias != -np.inf, -np.inf * ones
-        return _Terms(visible, scale, bias, fill), mask
+        return _Terms(visible, scale, bias, fill), last_mask
 
     def _arrange(self, operand: Operand, layout: Layout, varying: Labels) -> jax.Array:
         """Returns an operand in another layout, as float32 unless it is a mask."""
@@ -290,6 +316,19 @@ class _KernelCall:
     def _memory_order(self, operand: Operand) -> Labels:
         """Returns an operand's axis labels in their order before any transposes."""
         return labels.find_memory_order(operand.variable, operand.layout, self.attention.producers)
+
+
+def _zero_rows_of_nan_weights(
+    output: jax.Array, query_axis: int, value: jax.Array, value_axis: int
+) -> jax.Array:
+    """Corrects the kernel's output for a function that replaces NaN attention weights by zero.
+
+    Such weights make a query's whole output NaN, so its first element shows them at little cost.
+    NaN that comes from the values must stay. The two axes are those of the sequences.
+    """
+    has_finite_values = jnp.isfinite(value[..., :1]).all(value_axis)
+    has_nan_weights = jnp.isnan(output[..., :1]) & jnp.expand_dims(has_finite_values, query_axis)
+    return jnp.where(has_nan_weights, 0, output)
 
 
 def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequence[Any]) -> Any:

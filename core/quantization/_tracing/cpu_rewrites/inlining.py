@@ -33,8 +33,8 @@ def is_plain_call(equation: JaxprEqn) -> bool:
     options = equation.params
     if equation.primitive.name == "custom_jvp_call":
         return _is_softmax(options["call_jaxpr"])
-    # An LSTM layer that the native kernel can run.
-    if recurrence.suits_kernel(equation):  # it stays a call, by whose name the kernel is chosen
+    # An LSTM layer that the native kernel can run must stay a call, to be recognized by its name.
+    if recurrence.suits_kernel(equation):
         return False
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
     is_call = equation.primitive.name in PLAIN_CALLS
@@ -67,10 +67,11 @@ def inline_calls(
     def add(equation: JaxprEqn, operands: list[Any]) -> list[Any]:
         """Appends an equation with fresh result variables, or inlines it if it is a call."""
         if call := find_body(equation.replace(invars=operands)):
-            return interpret(*call, add, keep_constant)
+            body, arguments = call
+            return interpret(body, arguments, add, keep_constant)
         # All calls of a function share its jaxpr, so each gets variables of its own.
         results = [Var(result.aval) for result in equation.outvars]
-        # Its scopes now begin with those of the calls around it.
+        # `interpret` has entered the named scopes of the enclosing calls, which profiles show.
         source = equation.source_info.replace(name_stack=source_info_util.current_name_stack())
         equations.append(equation.replace(invars=operands, outvars=results, source_info=source))
         return results
@@ -88,7 +89,10 @@ def variables_among(operands: Sequence[Any]) -> list[Any]:
 
 
 def _is_softmax(closed: Any) -> bool:
-    """Tells whether this is the body of `jax.nn.softmax`, whose derivative only saves memory."""
+    """Tells whether this is the body of `jax.nn.softmax`, which is safe to inline.
+
+    Its custom derivative equals the ordinary one, and only saves memory.
+    """
     source = open_jaxpr(closed)[0].debug_info
     is_of_jax = Path(source.func_filename or "").is_relative_to(Path(jax.__file__).parent)
     return is_of_jax and source.func_name == "_softmax"

@@ -65,7 +65,9 @@ def count(labels: Iterable[Label]) -> int:
 def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
     """Returns the axis labels after a reshape to `shape`, splitting labels where necessary.
 
-    Returns None if an axis would end inside a label without dividing its size.
+    Reshaping axes (a,), (b,) of sizes [2, 12] to [6, 4] splits b into b1 of size 3 and b2 of size
+    4, and gives (a, b1), (b2,). Returns None if an axis would end inside a label without dividing
+    its size, as for [2, 3] to [3, 2].
     """
     unassigned, axes = list(finest(*layout)), []
     if count(unassigned) != math.prod(shape):
@@ -77,10 +79,9 @@ def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
             if remaining_size % label.size == 0:
                 axis.append(label)
             elif label.size % remaining_size == 0:
-                # The label ends beyond this axis. It is split in place, so in all layouts that have
-                # it.
+                # The label ends beyond this axis. Splitting it in place updates all other layouts.
                 label.parts = Label(remaining_size), Label(label.size // remaining_size)
-                unassigned[:0] = label.parts
+                unassigned = [*label.parts, *unassigned]
             else:
                 return None
         axes.append(tuple(axis))
@@ -94,17 +95,24 @@ def is_reshape(equation: JaxprEqn) -> bool:
 
 
 def layout_of_operand(operand: Any, layout: Layout) -> Layout:
-    """Derives the layout of an elementwise equation's operand from the result's `layout`."""
+    """Derives the layout of an elementwise equation's operand from the result's `layout`.
+
+    An axis of size 1 is broadcast, and has no labels: for a result with the layout (a,), (b,), an
+    operand of shape [1, n] gets (), (b,). A scalar gets no axes.
+    """
     return tuple(
         axis if size > 1 else () for axis, size in zip(layout, shape_of(operand), strict=False)
     )
 
 
 def find_source(variable: Any, layout: Layout, producers: Producers) -> tuple[Any, Layout]:
-    """Returns the array that a variable is a broadcast or transpose of, with its layout."""
+    """Returns the array that a variable is a broadcast or transpose of, with its layout.
+
+    For ``x.T`` with the layout (a,), (b,), that is `x` with (b,), (a,).
+    """
     while equation := _producer(variable, producers):
         if equation.primitive.name == "transpose":
-            layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
+            layout = _layout_before_transpose(layout, equation)
         elif equation.primitive.name == "broadcast_in_dim":
             kept = tuple(layout[axis] for axis in equation.params["broadcast_dimensions"])
             layout = layout_of_operand(equation.invars[0], kept)
@@ -126,7 +134,12 @@ def find_constant(variable: Any, producers: Producers) -> float | None:
 def find_varying(
     variable: Any, layout: Layout, producers: Producers, depth: int = _MAX_DEPTH
 ) -> Labels:
-    """Finds the labels along which a variable may vary; along the others it is repeated."""
+    """Finds the labels along which a variable may vary; along the others it is repeated.
+
+    A padding mask that is broadcast to [batch, heads, queries, keys] varies only along the batch
+    and the keys, so a kernel needs no more of it. The search goes backward through at most `depth`
+    elementwise operations and repeats. Where it stops, all labels are assumed to vary.
+    """
     variable, layout = find_source(variable, layout, producers)
     equation, labels = _producer(variable, producers), finest(*layout)
     if equation is None or not depth or not labels:
@@ -153,40 +166,61 @@ def find_varying(
 
 
 def find_memory_order(variable: Any, layout: Layout, producers: Producers) -> Labels:
-    """Finds the order of a variable's labels before transposes, which needs no copy."""
+    """Returns a variable's labels in the order that they had before any transposes.
+
+    Queries that are transposed from [batch, time, heads, size] to [batch, heads, time, size] give
+    the former order. A kernel that reads them in that order needs no copy. The search goes backward
+    through transposes, reshapes and elementwise operations.
+    """
     for _ in range(_MAX_DEPTH):
         equation = _producer(variable, producers)
         if equation is None or not equation.invars:
             break
-        name, shape = equation.primitive.name, shape_of(equation.invars[0])
+        name, operand = equation.primitive.name, equation.invars[0]
+        operand_shape = shape_of(operand)
         if name == "transpose":
-            layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
-        elif is_reshape(equation) and _splits_no_label(layout, shape):
-            layout = regroup(layout, shape) or ()
-        elif name not in _ELEMENTWISE or shape != shape_of(variable):
+            layout = _layout_before_transpose(layout, equation)
+        elif is_reshape(equation) and _splits_no_label(layout, operand_shape):
+            layout = regroup(layout, operand_shape) or ()
+        elif name not in _ELEMENTWISE or operand_shape != shape_of(variable):
             break
-        variable = equation.invars[0]
+        variable = operand
     return finest(*layout)
 
 
 def rearrange(x: jax.Array, layout: Layout, varying: Collection[Label], to: Layout) -> jax.Array:
     """Reshapes and transposes `x` from `layout` to `to`, keeping only the `varying` labels.
 
-    Along the other labels, `x` only repeats its values, so they shrink to size 1.
+    Along the other labels, `x` only repeats its values, so they shrink to size 1. An array [2, 3]
+    with the layout (a,), (b,) that varies only along b becomes [3, 1] in the layout (b,), (a,).
     """
-    labels, varying = finest(*layout), set(finest(varying))
-    x = jax.lax.reshape(x, [label.size for label in labels])
+    labels = finest(*layout)
+    varying = set(finest(varying))
+    x = jax.lax.reshape(x, [label.size for label in labels])  # one axis for each label
+
     kept = [label for label in labels if label in varying]
     if len(kept) < len(labels):  # XLA moves this slice before the broadcast that it undoes
         ends = [label.size if label in varying else 1 for label in labels]
-        x = jax.lax.slice(x, [0] * len(labels), ends).reshape([label.size for label in kept])
-    axes = [[label for label in finest(axis) if label in kept] for axis in to]
-    x = jax.lax.transpose(x, [kept.index(label) for label in itertools.chain(*axes)])
-    return jax.lax.reshape(x, [count(axis) for axis in axes])
+        x = jax.lax.slice(x, [0] * len(labels), ends)
+        x = x.reshape([label.size for label in kept])
+
+    new_axes = [[label for label in finest(axis) if label in kept] for axis in to]
+    permutation = [kept.index(label) for label in itertools.chain(*new_axes)]
+    x = jax.lax.transpose(x, permutation)
+    return jax.lax.reshape(x, [count(axis) for axis in new_axes])
+
+
+def _layout_before_transpose(layout: Layout, transpose: JaxprEqn) -> Layout:
+    """Returns the layout of a transpose's operand, given that of its result."""
+    inverse_permutation = np.argsort(transpose.params["permutation"])
+    return tuple(layout[axis] for axis in inverse_permutation)
 
 
 def _splits_no_label(layout: Layout, shape: Sequence[int]) -> bool:
-    """Tells whether each axis of another shape ends where a label does."""
+    """Tells whether a reshape to `shape` only merges whole labels into each axis.
+
+    Labels of sizes 2, 3 and 4 allow [6, 4] and [2, 12], but not [4, 6].
+    """
     ends = np.cumprod([1, *(label.size for label in finest(*layout))])
     return set(np.cumprod(shape)) <= set(ends)
 

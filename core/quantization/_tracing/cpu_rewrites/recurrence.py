@@ -34,10 +34,12 @@ def suits_kernel(equation: JaxprEqn) -> bool:
     # Operands: projected inputs [time, batch, 4 size], recurrent matrix [4 size, size], first
     # hidden state and cell [batch, size]. Results: all hidden states and cells [time, batch, size].
     types: list[Any] = [variable.aval for variable in (*equation.invars, *equation.outvars)]
-    if [x.ndim for x in types] != [3, 2, 2, 2, 3, 3] or any(x.dtype != jnp.float32 for x in types):
+    has_expected_ranks = [x.ndim for x in types] == [3, 2, 2, 2, 3, 3]
+    if not has_expected_ranks or any(x.dtype != jnp.float32 for x in types):
         return False
-    frames, batch, gates = types[0].shape
-    size = types[1].shape[1]
+    projected, recurrent = types[:2]
+    frames, batch, gates = projected.shape
+    _, size = recurrent.shape
     return frames >= _MIN_FRAMES and batch > 0 and size <= _MAX_SIZE and gates == 4 * size
 
 
@@ -57,12 +59,22 @@ def _run_jvp(primals: Any, tangents: Any) -> Any:
 
 
 def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequence[jax.Array]:
-    """Calls the kernel, whose arrays are ``[batch, time, directions, ...]``, for one direction."""
+    """Runs one direction of an LSTM in the native kernel, which is batch-major and bidirectional.
+
+    Args:
+        projected: the inputs' contribution to the four gates, ``[time, batch, 4 size]``.
+        recurrent: the matrix that multiplies the hidden state, ``[4 size, size]``.
+        hidden: the initial hidden state, ``[batch, size]``.
+        cell: the initial cell state, ``[batch, size]``.
+
+    Returns:
+        The hidden states and the cell states of all frames, each ``[time, batch, size]``.
+    """
     (frames, batch, _), size = projected.shape, hidden.shape[-1]
     projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]  # [batch, time, 1, 4 size]
     weights = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
-    # The kernel's scales and its quantizer of the hidden state are empty, since all is in float.
-    lengths, empty = jnp.full(batch, frames, jnp.int32), jnp.zeros(0, jnp.float32)
+    lengths = jnp.full(batch, frames, jnp.int32)
+    empty = jnp.zeros(0, jnp.float32)  # for the scales and the hidden state's quantizer: all floats
     # The kernel returns four arrays over all frames, of which the first has the hidden states and
     # the third the cells, and then the last hidden state and cell.
     per_frame, final = (batch, frames, 1, size), (1, batch, size)
