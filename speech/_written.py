@@ -50,7 +50,10 @@ def spell(text: str, language: str) -> str:
 
 
 def split(text: str, language: str) -> list[Unit]:
-    """Returns the normalized words of a text, and its numerals as they are written."""
+    """Splits a text into normalized words and written numerals, each with its readings.
+
+    "Gate 7" gives ``[("gate", ["gate"]), ("7", ["seven"])]``.
+    """
     text = INVISIBLE.sub("", text)
     units, position = [], 0
 
@@ -133,7 +136,11 @@ _CODE_CUE = re.compile(
 
 
 def _read_english(numeral: re.Match[str]) -> list[str]:
-    """Lists the ways to say a numeral, the likeliest first; `normalize` spells remaining digits."""
+    """Lists the ways to say a numeral, the likeliest first; `normalize` spells remaining digits.
+
+    `numeral` is a match of `_ENGLISH`, whose named groups tell its kind: a time, a telephone
+    number, a version, a fraction, an ordinal, a plural, or else a number with its sign and unit.
+    """
     before = numeral.string[max(0, numeral.start() - _CONTEXT) : numeral.start()]
     after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
     if numeral["hour"]:
@@ -150,26 +157,35 @@ def _read_english(numeral: re.Match[str]) -> list[str]:
         return _read_fraction(numeral["mixed"], int(numeral["above"]), int(numeral["below"]))
     if ordinal := numeral["ordinal"]:
         return _read_integer(ordinal, "ordinal")
-    if plural := numeral["plural"]:  # as "1990s"; read by digit only with a leading 0, as "00s"
-        readings = _read_in_context(plural, "", "")
-        return [_pluralize(x) for x in readings if not x[0].isdigit() or plural[0] == "0"]
+    if plural := numeral["plural"]:  # as "1990s"
+        readings = _read_in_context(plural, before="", after="")
+        if not plural.startswith("0"):  # Only the likes of "00s" are read digit by digit.
+            readings = [reading for reading in readings if not reading[0].isdigit()]
+        return [_pluralize(reading) for reading in readings]
     if numeral[0] == numeral["amount"] and numeral[0].isdigit():  # The match is only digits.
         return _read_in_context(numeral[0], before, after)
     return _read_quantity(numeral)
 
 
 def _read_in_context(digits: str, before: str, after: str) -> list[str]:
-    """Reads bare digits, which may be a count, a year, a day of a month or a code."""
+    """Reads bare digits, which may be a count, a year, a day of a month or a code.
+
+    All plausible readings are listed, the likeliest first. `before` and `after` are the text around
+    the digits: "1984" begins with "nineteen eighty four", but after "dial " digit by digit, and "3"
+    after "May " begins with "third".
+    """
     digit_by_digit = _read_digits(digits)
     if len(digits) > _MAX_DIGITS:
         return digit_by_digit
     value, readings = int(digits), _read_integer(digits)
-    if 100 < value < 1000 and value % 100 >= 10:  # as "room one twenty"
-        readings.append(f"{num2words(value // 100)} {num2words(value % 100)}")
-    if 1000 < value < 10_000 and value % 1000:  # as "nineteen eighty four"
+    hundreds, last_two = divmod(value, 100)
+    if 100 < value < 1000 and last_two >= 10:  # as "room one twenty"
+        readings.append(f"{num2words(hundreds)} {num2words(last_two)}")
+    is_round = value % 1000 == 0
+    if 1000 < value < 10_000 and not is_round:  # as "nineteen eighty four"
         in_pairs = [num2words(value, to="year")]
-        if value % 100 in range(1, 10):
-            in_pairs.append(f"{num2words(value // 100)} oh {value % 100}")
+        if 1 <= last_two <= 9:  # as "twenty oh five"
+            in_pairs.append(f"{num2words(hundreds)} oh {last_two}")
         # Pairs come first for likely years; 2001 to 2009 are rather "two thousand one" and so on.
         is_year = 1100 <= value < 2000 or 2010 <= value < 2100
         readings = in_pairs + readings if is_year else readings + in_pairs
@@ -179,21 +195,27 @@ def _read_in_context(digits: str, before: str, after: str) -> list[str]:
             return [day, f"the {day}", *readings]
         if re.match(f" {_MONTH}", after):
             return [f"{day} of", f"the {day} of", day, *readings]
-    if value == 0 and len(digits) == 1:
+    if digits == "0":
         return digit_by_digit
     # A quantity of five digits is written with a comma, unless it is round.
-    is_long = len(digits) > 4 and value % 1000 != 0
-    is_code = digits[0] == "0" or is_long or (len(digits) > 2 and _CODE_CUE.search(before))
+    is_long = len(digits) > 4 and not is_round
+    follows_cue = len(digits) > 2 and _CODE_CUE.search(before)  # a word such as "dial" or "pin"
+    is_code = digits[0] == "0" or is_long or follows_cue
     return digit_by_digit + readings if is_code else readings + digit_by_digit
 
 
 def _read_quantity(numeral: re.Match[str]) -> list[str]:
-    """Reads a number or a range with its sign, scale and unit, as "-3.5%" or "$5-10 million"."""
+    """Reads a number or a range with its sign, scale and unit, as "-3.5%" or "$5-10 million".
+
+    The latter has the groups currency "$", amount "5", upper "10" and scale "million", and its
+    likeliest reading is "five to ten million dollars".
+    """
     amount, upper, scale = numeral["amount"], numeral["upper"], (numeral["scale"] or "").lower()
     symbol = numeral["currency"] or (numeral["unit"] or "").lower()
     signs = _SIGNS[numeral["sign"] or ""]
     singular, plural, *_ = _CURRENCIES.get(symbol) or _UNITS.get(symbol) or ("", "")
-    if symbol in _CURRENCIES and re.search(r"\.[0-9]{2}$", amount) and not (upper or scale):
+    has_cents = symbol in _CURRENCIES and re.search(r"\.[0-9]{2}$", amount)
+    if has_cents and not (upper or scale):
         return _combine(signs, _read_price(amount, *_CURRENCIES[symbol]))
 
     def read(number: str) -> list[str]:
@@ -222,22 +244,24 @@ def _read_price(amount: str, unit: str, units: str, cent: str, cents: str) -> li
     "dollar", "dollars", "cent" and "cents".
     """
     whole, _, hundredths = amount.partition(".")
-    integer_words, value = _read_integer(whole or "0"), int(hundredths)
-    names = [unit if whole == "1" else units]
+    integer_words = _read_integer(whole or "0")
+    num_cents = int(hundredths)
+    currency_names = [unit if whole == "1" else units]
     if whole == "1":
-        integer_words.append("a")
-    if not value:
-        return _combine(integer_words, names)
-    number, name = num2words(value), cent if value == 1 else cents
-    if not whole.strip("0"):
-        return [f"{number} {name}"]
-    with_currency = _combine(
-        integer_words, names, [f"and {number} {name}", f"{number} {name}", number]
-    )
+        integer_words.append("a")  # as "a dollar"
+    if num_cents == 0:
+        return _combine(integer_words, currency_names)
+
+    cent_number = num2words(num_cents)
+    cent_name = cent if num_cents == 1 else cents
+    is_below_one = not whole.strip("0")
+    if is_below_one:
+        return [f"{cent_number} {cent_name}"]
+    endings = [f"and {cent_number} {cent_name}", f"{cent_number} {cent_name}", cent_number]
+    with_currency = _combine(integer_words, currency_names, endings)
     # Also without the currency's words, as "five ninety nine" or "five oh five".
-    return with_currency + _combine(
-        _read_integer(whole), [number if value >= 10 else f"oh {number}"]
-    )
+    bare_ending = cent_number if num_cents >= 10 else f"oh {cent_number}"
+    return with_currency + _combine(_read_integer(whole), [bare_ending])
 
 
 def _read_decimal(number: str) -> list[str]:
@@ -245,9 +269,14 @@ def _read_decimal(number: str) -> list[str]:
     whole, _, fraction = number.partition(".")
     if not fraction:
         return _read_integer(whole)
-    integer_words = {"": [""], "0": ["zero", "", "oh", "nought"]}.get(whole) or _read_integer(whole)
+    if whole == "":  # as ".5"
+        integer_words = [""]
+    elif whole == "0":
+        integer_words = ["zero", "", "oh", "nought"]
+    else:
+        integer_words = _read_integer(whole)
     readings = _combine(integer_words, ["point"], _read_digits(fraction))
-    if len(fraction) == 2 and fraction[0] != "0":
+    if len(fraction) == 2 and fraction[0] != "0":  # as "three point fourteen"
         readings += _combine(integer_words, ["point"], [num2words(int(fraction))])
     if fraction == "5" and whole.strip("0"):  # 2.5, but not 0.5
         readings += _combine(integer_words, ["and a half"])
@@ -255,7 +284,10 @@ def _read_decimal(number: str) -> list[str]:
 
 
 def _read_integer(digits: str, kind: str = "cardinal") -> list[str]:
-    """Reads 105 as "one hundred five", "one hundred and five" and "a hundred and five"."""
+    """Reads 105 as "one hundred five", "one hundred and five" and "a hundred and five".
+
+    `kind` is "cardinal" or "ordinal". The list may have duplicates, which `split` removes.
+    """
     digits = digits.replace(",", "")
     if len(digits) > _MAX_DIGITS:
         return [digits]  # `normalize` spells them one by one.
@@ -265,7 +297,7 @@ def _read_integer(digits: str, kind: str = "cardinal") -> list[str]:
     readings += [re.sub("^one (?=hundred|thousand|.illion)", "a ", x) for x in readings]
     if kind == "ordinal":  # as "hundredth"
         readings.append(re.sub("^one (?=hundred|thousand|.illion)", "", spelled))
-    elif 1000 < value < 10_000 and value % 1000 and not value % 100:  # as "twelve hundred"
+    elif 1000 < value < 10_000 and value % 1000 != 0 and value % 100 == 0:  # as "twelve hundred"
         readings.append(f"{num2words(value // 100)} hundred")
     return readings
 
@@ -286,21 +318,27 @@ def _read_time(hour: int, minute: int, after: str) -> list[str]:
         return _combine(hours, ["", "o'clock", "hundred"] if omits_oclock else ["o'clock", ""])
     minutes = num2words(minute)
     readings = _combine(hours, [minutes] if minute >= 10 else [f"oh {minutes}", f"zero {minutes}"])
-    if minute <= 30:
-        parts = {15: ["quarter", "a quarter"], 30: ["half"]}.get(minute, [minutes])
-        return readings + _combine(parts, ["past"], hours)
-    parts = ["quarter", "a quarter"] if minute == 45 else [num2words(60 - minute)]
-    return readings + _combine(parts, ["to"], [num2words(hour % 12 + 1)])
+    if minute <= 30:  # as "quarter past three"
+        minutes_past = {15: ["quarter", "a quarter"], 30: ["half"]}.get(minute, [minutes])
+        return readings + _combine(minutes_past, ["past"], hours)
+    minutes_left = ["quarter", "a quarter"] if minute == 45 else [num2words(60 - minute)]
+    next_hour = hour % 12 + 1
+    return readings + _combine(minutes_left, ["to"], [num2words(next_hour)])
 
 
 def _read_fraction(whole: str | None, above: int, below: int) -> list[str]:
-    """Lists the readings of the fraction `above` / `below`, after an optional integer part."""
-    names = {2: ["half"], 4: ["quarter", "fourth"]}.get(below) or [num2words(below, to="ordinal")]
+    """Lists the readings of the fraction `above` / `below`, after an optional integer part.
+
+    The likeliest comes first: "one half" for 1/2, but "two and a half" with ``whole="2"``.
+    """
+    special_names = {2: ["half"], 4: ["quarter", "fourth"]}
+    denominators = special_names.get(below) or [num2words(below, to="ordinal")]
     if above > 1:
-        readings = _combine([num2words(above)], map(_pluralize, names))
+        readings = _combine([num2words(above)], map(_pluralize, denominators))
     else:
-        article = "an" if below == 8 else "a"
-        readings = _combine([article, "one"] if whole else ["one", article, ""], names)
+        article = "an" if below == 8 else "a"  # "an eighth"
+        numerators = [article, "one"] if whole else ["one", article, ""]
+        readings = _combine(numerators, denominators)
     return _combine(_read_integer(whole), ["and"], readings) if whole else readings
 
 
@@ -355,36 +393,48 @@ def _may_be_ordinal(numeral: re.Match[str], language: str) -> bool:
 
 
 def _read_non_english(numeral: re.Match[str], language: str) -> list[str]:
-    """Lists the ways to say a plain number, the likeliest first."""
-    words, symbol = _LANGUAGES[language], numeral["currency"] or numeral["unit"]
-    digits, fraction = re.sub("[^0-9]", "", numeral["whole"]), numeral["fraction"]
+    """Lists the ways to say a number, a price or a percentage, the likeliest first.
+
+    `numeral` is a match of `_OTHER`. The German "3,50 €" has the groups whole "3", fraction "50"
+    and unit "€", and is read as "drei euro fünfzig".
+    """
+    words = _LANGUAGES[language]
+    symbol = numeral["currency"] or numeral["unit"]
+    digits = re.sub("[^0-9]", "", numeral["whole"])  # without the separators of thousands
+    fraction = numeral["fraction"]
 
     def say(number: str, kind: str = "cardinal") -> str:
         return num2words(int(number), lang=language, to=kind)
 
-    units = {"%": words.percent, "€": words.euros, "$": words.dollars}.get(symbol, "").split("|")
+    unit_names = {"%": words.percent, "€": words.euros, "$": words.dollars}
+    units = unit_names.get(symbol, "").split("|")  # A currency has its plural first.
     numbers = [say(digits)]
     if digits == "1" and not fraction:
         # The forms of "one" before a noun, as German "ein", come first if a unit follows.
         forms = words.one.split("|")
         numbers = forms + numbers if symbol else numbers + forms
-        units = units if symbol == "%" else units[::-1]  # the singular
+        if symbol != "%":
+            units.reverse()  # The singular comes first.
     if numeral[0] == digits:  # Bare digits may also be a year, or a code to read digit by digit.
         if language == "de" and 1100 <= int(digits) < 2000:
             numbers.insert(0, say(digits, "year"))
         digit_by_digit = " ".join(map(say, digits))
         # A quantity has no leading zero, and if it is long, it is round or has separators.
         is_code = digits[0] == "0" or (len(digits) > 4 and int(digits) % 1000 != 0)
-        numbers.insert(0 if is_code else len(numbers), digit_by_digit)
+        numbers = [digit_by_digit, *numbers] if is_code else [*numbers, digit_by_digit]
 
     if not fraction:
         readings = _combine(numbers, units)
-    elif symbol in ("€", "$") and len(fraction) == 2:  # a price, as "drei Euro fünfzig"
-        readings = _combine(numbers, units, [say(fraction) if int(fraction) else ""])
+    elif symbol in ("€", "$") and len(fraction) == 2:  # a price
+        cents = say(fraction) if int(fraction) else ""
+        readings = _combine(numbers, units, [cents])
     else:
-        decimals = [" ".join(map(say, fraction))]
-        if fraction[0] != "0":  # the Romance languages mostly read two decimals as one number
-            is_first = len(fraction) == 2 and language != "de"
-            decimals.insert(0 if is_first else 1, say(fraction))
+        decimals = [" ".join(map(say, fraction))]  # digit by digit
+        if fraction[0] != "0":
+            as_one_number = say(fraction)
+            if len(fraction) == 2 and language != "de":  # Outside German, this is more usual.
+                decimals.insert(0, as_one_number)
+            else:
+                decimals.append(as_one_number)
         readings = _combine(numbers, [words.comma], decimals, units)
     return _combine([words.minus if numeral["sign"] else ""], readings)

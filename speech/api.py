@@ -135,8 +135,8 @@ class Transcription:
 
     def _recording(self) -> Recording:
         """Returns the transcript as a `Recording`, which the functions of `formats` accept."""
-        # The pipeline's own results also know silent channels and where chunks end. They are used
-        # unless the segments were made or changed by hand.
+        # The `Recording` from which this transcript was made also knows silent channels and where
+        # chunks end. It is used if it still gives these segments, so that no edit of them is lost.
         original = vars(self).get("_original")  # set by `_as_transcription`
         if original is not None and formats.collect(original) == (self.segments, self.language):
             return original
@@ -413,15 +413,18 @@ def _as_transcription(recording: Recording, nbest: int) -> Transcription:
     """Decodes a recording to its end, and collects its segments, n-best lists and gaps."""
     recording = formats.complete(recording)
     alternatives, skipped = [], []
-    for results in map(list, recording.channels):
-        skipped += [(result.channel, *span) for result in results for span in result.skipped]
+    for channel_results in recording.channels:
+        chunks = list(channel_results)
+        for chunk in chunks:
+            skipped += [(chunk.channel, start, end) for start, end in chunk.skipped]
         # A channel is decoded in chunks, whose n-best lists are joined into one for the channel.
-        for text, _, score in join_pieces([result.transcripts for result in results], nbest):
-            alternatives.append(Alternative(text, float(score), results[0].channel))
-    transcription = Transcription(
-        *formats.collect(recording), recording.path, alternatives, skipped
-    )
-    # Not a dataclass field, so that `dataclasses.asdict` and `replace` see only the public ones.
+        nbest_lists = [chunk.transcripts for chunk in chunks]
+        for text, _, score in join_pieces(nbest_lists, nbest):
+            alternatives.append(Alternative(text, float(score), chunks[0].channel))
+    segments, language = formats.collect(recording)
+    transcription = Transcription(segments, language, recording.path, alternatives, skipped)
+    # `Transcription.format` uses the recording. It is no dataclass field, so that `asdict` and
+    # `replace` see only the public ones; `vars` allows the assignment in a frozen dataclass.
     vars(transcription)["_original"] = recording
     return transcription
 

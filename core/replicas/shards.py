@@ -43,8 +43,8 @@ def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P
         >>> complete(jax.P(None, "fsdp"), (3, 64), {"fsdp": 4, "tensor": 2})
         P(None, ('fsdp', 'tensor'))
     """
-    # The mesh axes of each dimension, and the shape of one device's part under them.
-    axes_by_dimension = [*map(as_axes, spec), *[()] * (len(shape) - len(spec))]
+    axes_by_dimension = [as_axes(entry) for entry in spec]
+    axes_by_dimension += [()] * (len(shape) - len(spec))  # A spec may omit trailing dimensions.
     shard_shape = list(shape)
     for dimension, entry in enumerate(axes_by_dimension):
         for axis in entry:
@@ -71,19 +71,27 @@ def find_specs(tree: Any, known_specs: dict[str, jax.P | None], axis_name: str) 
     """Returns the partition spec of each array within a replica.
 
     `known_specs` holds the specs that `across_nodes` knows, by array name. On automatic axes,
-    tracing may not reveal a spec, and this function guesses: a wrong guess costs messages within
-    the replica, whereas an unsharded array would be sent by every device.
+    tracing may not reveal a spec. An array without a known spec gets the one of its Flax
+    annotation, and every unused axis of the replica is then added as a guess: a wrong guess costs
+    messages within the replica, whereas an unsharded array would be sent by every device.
+
+    With 4 devices on the inner axis "fsdp", a plain array [3, 64] gets ``P(None, "fsdp")``.
     """
     axes = inner_axes(axis_name)
     if not axes:  # No automatic axis shards a replica, so the types have the true specs.
         return [jax.typeof(x).sharding.spec for x in jax.tree.leaves(tree)]
     # A box is Flax's wrapper around an array, whose annotation may name its mesh axes.
-    nodes = jax.tree.leaves(tree, is_leaf=annotations.is_box)
-    annotated = [annotations.known_spec(x, tuple(axes)) for x in nodes if jax.tree.leaves(x)]
-    return [
-        complete(known_specs.get(name) or spec, x.shape, axes)
-        for (name, x), spec in zip(trees.named_leaves(tree), annotated, strict=True)
+    boxes_or_arrays = jax.tree.leaves(tree, is_leaf=annotations.is_box)
+    annotated_specs = [
+        annotations.known_spec(leaf, tuple(axes))
+        for leaf in boxes_or_arrays
+        if jax.tree.leaves(leaf)  # A box may hold no array.
     ]
+    specs = []
+    for (name, array), annotated in zip(trees.named_leaves(tree), annotated_specs, strict=True):
+        partial_spec = known_specs.get(name) or annotated
+        specs.append(complete(partial_spec, array.shape, axes))
+    return specs
 
 
 def on_every_device(array: jax.Array) -> jax.Array:
@@ -108,6 +116,9 @@ def on_shards(function: Callable[..., Any], in_specs: Any, out_specs: Any) -> Ca
 
 def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name: str) -> Any:
     """Applies a collective to an array, with each device of a replica sending some of the rows.
+
+    The result equals ``exchange(rows)``, but each row crosses the slow links only once. With 4
+    devices in a replica, 10 rows are padded to 12, and each device exchanges 3 of them.
 
     Args:
         exchange: a function that returns a pytree of arrays, with one row per input row.

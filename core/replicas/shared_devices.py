@@ -135,34 +135,47 @@ class _Translator:
         return any(self.axis_name in _list_axes(x) for body in bodies for x in jaxprs.walk(body))
 
     def _replace(self, equation: JaxprEqn, rule: Callable[..., Any]) -> JaxprEqn:
-        """Replaces an equation with a call of ``rule(axis_name, params, *operands)``."""
+        """Returns an equation with the same inputs and outputs that calls `rule` instead.
+
+        `rule` is called as ``rule(axis_name, params, *operands)``, and is traced with `axis_name`
+        running over the devices. So a `psum` over all replicas becomes one `jit` equation, which
+        holds a `psum` over `LOCAL_AXIS` and one over the devices.
+        """
         # Under `jax.jit` a rule is a single equation, which can stand in for this one.
         jitted = jax.jit(functools.partial(rule, self.axis_name, equation.params))
-        jaxpr, _ = self._trace(jitted, self.num_devices, *(x.aval for x in equation.invars))
+        operand_types = [variable.aval for variable in equation.invars]
+        jaxpr, _ = self._trace(jitted, self.num_devices, *operand_types)
         (call,) = jaxpr.eqns
         return equation.replace(primitive=call.primitive, params=call.params, effects=call.effects)
 
     def _translate_derivative(self, options: dict[str, Any]) -> dict[str, Any]:
-        """Wraps the rules of a custom derivative, which JAX traces only when it needs them.
+        """Wraps the rules of a `custom_jvp` or `custom_vjp`, so that they are translated too.
 
-        That is after the translation if `jax.grad` is applied outside `parallelize`.
+        The equation holds them as Python functions, which JAX traces only when it differentiates.
+        If `jax.grad` is applied outside `parallelize`, that is after the translation, which would
+        then miss their collectives. Returns the equation's parameters that must be replaced.
         """
-        # The keys are the parameters in which `custom_jvp` and `custom_vjp` keep their rules.
-        wrappers = {
+        wrapper_by_parameter = {
             "jvp_jaxpr_fun": self._trace_forward_rule,
             "fwd_jaxpr_thunk": self._trace_forward_rule,
             "bwd": self._call_backward_rule,
         }
-        return {
-            key: linear_util.wrap_init(
-                functools.partial(wrappers[key], rule.call_wrapped), debug_info=rule.debug_info
-            )
-            for key, rule in options.items()
-            if key in wrappers
-        }
+        translated_rules = {}
+        for key, rule in options.items():
+            if key in wrapper_by_parameter:
+                translated = functools.partial(wrapper_by_parameter[key], rule.call_wrapped)
+                # JAX expects a rule in its own wrapper class, whose function is `call_wrapped`.
+                wrapped = linear_util.wrap_init(translated, debug_info=rule.debug_info)
+                translated_rules[key] = wrapped
+        return translated_rules
 
     def _trace_forward_rule(self, trace_rule: Callable[..., Any], *flags: bool) -> tuple[Any, ...]:
-        """Traces a custom derivative's forward rule, and translates its collectives."""
+        """Traces a custom derivative's forward rule, and translates its collectives.
+
+        `trace_rule` is JAX's function that traces the rule, and returns its jaxpr followed by
+        constants and other details. JAX's `flags` say which tangents are zero. The result is
+        the same tuple, with the translated jaxpr.
+        """
         results: list[Any] = []
         # `_trace` only binds the axis names here. The rule returns a jaxpr, which cannot be the
         # result of a traced function, so it leaves through `results`.
@@ -171,16 +184,25 @@ class _Translator:
         return jaxprs.rewrite(jaxpr, self._translate), *others
 
     def _call_backward_rule(self, rule: Callable[..., Any], *arguments: Any) -> Any:
-        """Like `call`, for a rule whose arguments and results may be symbolic zeros."""
-        results: list[Any] = []
+        """Calls the backward rule of a `custom_vjp`, with its collectives translated.
 
-        # Only arrays can pass through `call`; they are then put back among the symbolic zeros.
+        `call` does the translation, but traces a function of arrays, whereas cotangents may be
+        JAX's symbolic zeros. So the arguments enter by closure, and only the arrays among the
+        results are traced: of (array, zero, array), the two arrays are replaced by their
+        translated versions, and the zero stays.
+        """
+        untranslated: list[Any] = []  # receives the rule's result, with its symbolic zeros
+
         def compute_arrays() -> list[jax.Array]:
-            results.append(rule(*arguments))
-            return [x for x in jax.tree.leaves(results) if isinstance(x, jax.Array)]
+            untranslated.append(rule(*arguments))
+            return [leaf for leaf in jax.tree.leaves(untranslated) if isinstance(leaf, jax.Array)]
 
-        arrays = iter(self.call(compute_arrays))
-        return jax.tree.map(lambda x: next(arrays) if isinstance(x, jax.Array) else x, results[0])
+        translated_arrays = iter(self.call(compute_arrays))
+
+        def substitute(leaf: Any) -> Any:
+            return next(translated_arrays) if isinstance(leaf, jax.Array) else leaf
+
+        return jax.tree.map(substitute, untranslated[0])
 
 
 def _evaluate(jaxpr: Any, arguments: Any, output_shapes: Any) -> Any:
@@ -199,7 +221,11 @@ def _unsupported(operation: str, equation: JaxprEqn) -> NotImplementedError:
 
 
 def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
-    """Runs a batched while loop until all learners have finished, as ``jax.vmap`` does."""
+    """Runs a batched `while` loop until the replicas of all devices have finished.
+
+    `options` and `operands` are those of the `while` equation; the result is its final state. If
+    two replicas need 2 and 5 iterations, both run 5, and the first discards its last 3.
+    """
     condition_constants, body_constants, initial_carry = jaxprs.split_while(options, list(operands))
 
     def evaluate_condition(state: list[Any]) -> tuple[jax.Array, jax.Array, list[Any]]:
@@ -219,7 +245,12 @@ def _loop_in_lockstep(axis: str, options: Any, *operands: Any) -> list[Any]:
         advanced = jaxprs.interpret(options["body_jaxpr"], body_constants + state)
         return evaluate_condition(list(map(select, advanced, state)))
 
-    return jax.lax.while_loop(lambda carry: carry[0], advance, evaluate_condition(initial_carry))[2]
+    def continues(carry: Any) -> jax.Array:
+        is_any_running, _, _ = carry
+        return is_any_running
+
+    _, _, final_state = jax.lax.while_loop(continues, advance, evaluate_condition(initial_carry))
+    return final_state
 
 
 def _index(axis: str, options: Any = None) -> jax.Array:
@@ -228,69 +259,94 @@ def _index(axis: str, options: Any = None) -> jax.Array:
 
 
 def _look_up(table: Sequence[int], index: jax.Array) -> jax.Array:
-    """Returns ``table[index]`` without a constant array, which would be a further operand."""
+    """Returns ``table[index]`` for Python integers and a traced index.
+
+    The table is stacked from scalars. JAX would pass a constant array to the jitted rule as an
+    extra operand, and the rule could then not replace an equation that lacks it.
+    """
     return jnp.stack([np.int32(x) for x in table])[index]
 
 
 def _permute(axis: str, options: Any, x: jax.Array) -> jax.Array:
-    """Implements `ppermute` over all replicas; only pairs on different devices send messages."""
+    """Implements `ppermute` over all replicas; only pairs on different devices send messages.
+
+    Each device builds a table of all arrays that its replicas may receive: its own k arrays, one
+    row for each message from another device, and a row of zeros for replicas without a sender.
+    Each replica then reads its row. For the ring 0 -> 1 -> 2 -> 3 -> 0 on two devices, device 0
+    has the table [x0, x1, x3, zeros], in which replica 0 reads row 2 and replica 1 reads row 0.
+    """
     num_devices, k = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
-    local = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
-    # Each device builds a table: its k local arrays, one row per message, and a last row of zeros
-    # for replicas without a sender. Each replica then reads its row.
-    rows, row_of_replica = [local], [-1] * (num_devices * k)
-    # First assume that each sender is on the same device; the messages then overwrite the others.
+    local_arrays = jax.lax.all_gather(x, LOCAL_AXIS)  # [k, ...]
+    table = [local_arrays]
+    row_of_zeros = -1  # the last one
+    row_of_replica = [row_of_zeros] * (num_devices * k)
+    # This is right for a sender on the same device. The next loop corrects all other targets.
     for source, target in options["perm"]:
         row_of_replica[target] = source % k
-    for number, pairs in enumerate(_list_messages(options["perm"], k)):
+    for message_index, pairs in enumerate(_list_messages(options["perm"], k)):
         local_sender = [0] * num_devices  # for each device, which of its k arrays it sends
         for source, target in pairs:
             local_sender[source // k] = source % k
-            row_of_replica[target] = k + number
-        message = local[_look_up(local_sender, jax.lax.axis_index(axis))]
+            row_of_replica[target] = k + message_index
+        outgoing = local_arrays[_look_up(local_sender, jax.lax.axis_index(axis))]
         device_pairs = [(source // k, target // k) for source, target in pairs]
-        rows.append(jax.lax.ppermute(message, axis, device_pairs)[None])
-    rows.append(jnp.zeros_like(local[:1]))
-    return jnp.concatenate(rows)[_look_up(row_of_replica, _index(axis))]
+        incoming = jax.lax.ppermute(outgoing, axis, device_pairs)
+        table.append(incoming[None])
+    table.append(jnp.zeros_like(local_arrays[:1]))
+    return jnp.concatenate(table)[_look_up(row_of_replica, _index(axis))]
 
 
 def _list_messages(pairs: Sequence[tuple[int, int]], k: int) -> list[list[tuple[int, int]]]:
-    """Splits the cross-device (source, target) pairs into groups that each fit one `ppermute`.
+    """Splits (source, target) pairs of replicas into groups that each fit one device `ppermute`.
 
-    No device, with its k replicas, sends or receives twice within a group.
+    In a `ppermute`, no device may send or receive twice. Pairs within one device, which holds k
+    replicas, are left out. For k = 2, the pairs (0, 2), (1, 3), (2, 0), (3, 1) give the groups
+    [(0, 2), (2, 0)] and [(1, 3), (3, 1)].
     """
-    messages: list[list[tuple[int, int]]] = []
+    groups: list[list[tuple[int, int]]] = []
     for source, target in pairs:
-        if source // k == target // k:
+        source_device, target_device = source // k, target // k
+        if source_device == target_device:
             continue
-        for message in messages:
-            if all(a // k != source // k and b // k != target // k for a, b in message):
-                message.append((source, target))
+        for group in groups:
+            is_sending = any(sender // k == source_device for sender, _ in group)
+            is_receiving = any(receiver // k == target_device for _, receiver in group)
+            if not is_sending and not is_receiving:
+                group.append((source, target))
                 break
         else:
-            messages.append([(source, target)])
-    return messages
+            groups.append([(source, target)])
+    return groups
 
 
 def _position_in_group(axis: str, groups: Any) -> jax.Array:
-    """Returns this replica's position within its group of `axis_index_groups`."""
+    """Returns this replica's position within its group of `axis_index_groups`.
+
+    For the groups [[0, 2], [1, 3]], the replicas 0 to 3 have the positions 0, 0, 1, 1. None stands
+    for one group of all replicas.
+    """
     if groups is None:
         return _index(axis)
-    places = {learner: place for group in groups for place, learner in enumerate(group)}
-    return _look_up([places[learner] for learner in sorted(places)], _index(axis))
+    position_of = {replica: index for group in groups for index, replica in enumerate(group)}
+    positions = [position_of[replica] for replica in sorted(position_of)]
+    return _look_up(positions, _index(axis))
 
 
 def _all_gather_in_group(axis: str, groups: Any, x: jax.Array) -> jax.Array:
-    """All-gathers `x` within this replica's group, as [members, ...]; None is one group of all."""
+    """All-gathers `x` within this replica's group, as [members, ...]; None is one group of all.
+
+    A group may cut across devices, so its arrays are fetched by one cyclic shift for each other
+    member. In the group [a, b, c], b collects [x_b, x_c, x_a], and rolls that by its position, 1,
+    to get [x_a, x_b, x_c].
+    """
     if groups is None:
         return jax.lax.all_gather(jax.lax.all_gather(x, LOCAL_AXIS), axis, tiled=True)
     if len(set(map(len, groups))) > 1:
         raise NotImplementedError(
             f"`axis_index_groups` of different sizes are not supported, got {groups}"
         )
-    # by_distance[d] is the array of the member d places after this one. The final roll turns that
-    # into the group's own order.
-    size, by_distance = len(groups[0]), [x]
+    size = len(groups[0])
+    by_distance = [x]  # Entry d is the array of the member d places after this one.
     for distance in range(1, size):
         pairs = [(group[(i + distance) % size], group[i]) for group in groups for i in range(size)]
         by_distance.append(_permute(axis, {"perm": pairs}, x))
@@ -302,8 +358,10 @@ def _reduce(collective: Any, plain: Any, axis: str, options: Any, x: jax.Array) 
 
     `plain` is the matching array reduction, such as ``jnp.sum``, for `axis_index_groups`.
     """
-    # An inner `jax.vmap` has turned its named axis into a positional one.
-    if other_axes := tuple(other for other in options.get("axes", ()) if other != axis):
+    # The collective may also reduce over other named axes, or over array axes, into which an inner
+    # `jax.vmap` turns its named one. Those need no translation.
+    other_axes = tuple(other for other in options.get("axes", ()) if other != axis)
+    if other_axes:
         x = collective(x, other_axes)
     if groups := options["axis_index_groups"]:
         return plain(_all_gather_in_group(axis, groups, x), axis=0).astype(x.dtype)
@@ -328,20 +386,26 @@ def _sum_and_scatter(axis: str, options: Any, x: jax.Array) -> jax.Array:
 
 
 def _all_to_all(axis: str, options: Any, x: jax.Array) -> jax.Array:
-    """Implements `all_to_all` over all replicas, with one `all_to_all` between the devices."""
+    """Implements `all_to_all` over all replicas, with one `all_to_all` between the devices.
+
+    Each replica cuts `x` into one part for every replica, and concatenates the parts that it gets.
+    For 4 replicas, split axis 0 and concatenation axis 1, [8, 3] gives [2, 12].
+    """
     if options["axis_index_groups"]:
         raise NotImplementedError("`all_to_all` with `axis_index_groups` is not supported")
-    split, joined = options["split_axis"], options["concat_axis"]
-    sizes = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
-    # Cut the split axis into one part per receiver: its device, and its index on that device.
-    parts = x.reshape(*x.shape[:split], *sizes, -1, *x.shape[split + 1 :])
-    parts = jnp.moveaxis(parts, (split, split + 1), (0, 1))  # [devices, k, ...] by receiver
-    outgoing = jax.lax.all_gather(parts, LOCAL_AXIS, axis=1)  # [devices, senders, receivers, ...]
-    # [devices, k, ...] by sender: the parts that are addressed to this replica.
-    incoming = jax.lax.all_to_all(outgoing, axis, 0, 0)[:, :, jax.lax.axis_index(LOCAL_AXIS)]
-    by_sender = jnp.moveaxis(incoming, (0, 1), (joined, joined + 1))
-    # Merge the two axes of senders with the axis along which the parts are concatenated.
-    return jax.lax.collapse(by_sender, joined, joined + 3)
+    split_axis, concat_axis = options["split_axis"], options["concat_axis"]
+    num_devices, k = jax.lax.axis_size(axis), jax.lax.axis_size(LOCAL_AXIS)
+    # Cut the split axis into one part per receiver: [receiving device, local receiver, ...].
+    parts = x.reshape(*x.shape[:split_axis], num_devices, k, -1, *x.shape[split_axis + 1 :])
+    parts = jnp.moveaxis(parts, (split_axis, split_axis + 1), (0, 1))
+    # All that this device sends: [receiving device, local sender, local receiver, ...].
+    outgoing = jax.lax.all_gather(parts, LOCAL_AXIS, axis=1)
+    # All that it receives: [sending device, local sender, local receiver, ...].
+    incoming = jax.lax.all_to_all(outgoing, axis, 0, 0)
+    own_parts = incoming[:, :, jax.lax.axis_index(LOCAL_AXIS)]
+    # Put the two axes of senders before the concatenation axis, and merge the three.
+    by_sender = jnp.moveaxis(own_parts, (0, 1), (concat_axis, concat_axis + 1))
+    return jax.lax.collapse(by_sender, concat_axis, concat_axis + 3)
 
 
 # Each takes the axis of the devices, the options of the equation, and its operands.

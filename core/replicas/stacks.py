@@ -61,20 +61,26 @@ class Groups:
             def apply_to_item(*arguments: Any) -> Any:
                 return function(*arguments, *label)
 
-            return (apply_to_item if len(group) == 1 else jax.vmap(apply_to_item))(*arguments)
+            if len(group) == 1:  # `stack` has added no leading axis.
+                return apply_to_item(*arguments)
+            return jax.vmap(apply_to_item)(*arguments)
 
         return [map_group(*row) for row in zip(self._indices, *stacks, strict=True)]
 
     def unstack(self, stacks: Sequence[Any]) -> list[Any]:
-        """Undoes `stack`."""
+        """Splits one stack for each group into the single items, in their original order.
+
+        For the groups [0, 2] and [1], the stacks [stack(a, c), b] give [a, b, c].
+        """
         items = {}
         for group, stack in zip(self._indices, stacks, strict=True):
             if len(group) == 1:
                 items[group[0]] = stack
                 continue
-            arrays, structure = jax.tree.flatten(stack)
-            rows = zip(*map(jnp.unstack, arrays), strict=True)  # the leaves of each item
-            items.update(zip(group, map(structure.unflatten, rows), strict=True))
+            stacked_leaves, structure = jax.tree.flatten(stack)
+            leaves_by_item = zip(*map(jnp.unstack, stacked_leaves), strict=True)
+            for index, leaves in zip(group, leaves_by_item, strict=True):
+                items[index] = structure.unflatten(leaves)
         return [items[i] for i in range(len(items))]
 
 
@@ -85,19 +91,25 @@ def map_alike(function: Callable[..., Any], *columns: Sequence[Any]) -> list[Any
 
 
 def find_groups(items: Sequence[Any], labels: Sequence[Hashable] | None = None) -> list[list[int]]:
-    """Groups the indices of small, unsharded items by type and label; other items stay alone."""
+    """Groups the indices of small, unsharded items by type and label; other items stay alone.
+
+    Three float32 arrays of the shapes [4], [8] and [4] give [[0, 2], [1]].
+    """
     labels = [None] * len(items) if labels is None else labels
     groups = collections.defaultdict(list)
     counts = collections.Counter[Hashable]()
     for index, (item, label) in enumerate(zip(items, labels, strict=True)):
         arrays, structure = jax.tree.flatten(item)
         size = max((array.size for array in arrays), default=0)
-        if not 0 < size <= _MAX_ARRAY_ELEMENTS or not all(map(is_whole, arrays)):
+        can_stack = 0 < size <= _MAX_ARRAY_ELEMENTS and all(map(is_whole, arrays))
+        if not can_stack:
             groups[index].append(index)  # a key that no other item has
             continue
         signature = label, structure, *map(jax.typeof, arrays)
-        # Start a new group whenever a stack would exceed `_MAX_STACK_ELEMENTS` elements.
-        groups[signature, counts[signature] // (_MAX_STACK_ELEMENTS // size)].append(index)
+        # Items of one signature fill a first stack, then a second one, and so on.
+        items_per_stack = _MAX_STACK_ELEMENTS // size
+        stack_number = counts[signature] // items_per_stack
+        groups[signature, stack_number].append(index)
         counts[signature] += 1
     return list(groups.values())
 
@@ -106,7 +118,8 @@ def is_whole(array: jax.Array) -> bool:
     """Tells whether an array is known to lie on one device, as inside ``jax.shard_map``.
 
     Joining arrays that are sharded in different ways would move them between devices. Under
-    `across_nodes`, no array counts: it also follows each array separately through the optimizer.
+    the optimizer wrapper `across_nodes`, the answer is always False: that wrapper follows each
+    array through the optimizer, so the arrays must stay separate.
     """
     if surroundings.is_for_nodes():
         return False

@@ -65,7 +65,11 @@ def is_guarded() -> bool:
 
 
 def _list_unguarded_callers() -> list[FrameType]:
-    """Returns the stack frames outside the outermost `guarded`, which may see NaN gradients."""
+    """Returns the stack frames of the callers that may still see non-finite gradients.
+
+    Inside a `guarded` block, these are the frames that were on the stack when the outermost such
+    block began. Without one, they are all frames.
+    """
     return _OUTSIDE_GUARD.get() or list(callers())
 
 
@@ -75,22 +79,32 @@ def is_for_nodes() -> bool:
 
 
 def announce(axis_name: str | None) -> None:
-    """Makes an enclosing ``optax.MultiSteps`` agree on skips over this axis; call it in `init`."""
+    """Tells an enclosing ``optax.MultiSteps`` the replica axis; call it in a transform's `init`.
+
+    All replicas then skip a bad microbatch together. If only one did, the others would wait for it
+    forever in the transform's collective.
+    """
     if axis_name is not None:
         accumulation.share_skips(axis_name, _needs_agreement)
 
 
 def _needs_agreement(should_skip: accumulation.ShouldSkip) -> bool:
-    """Whether replicas must agree on this skip function's decision, by a collective."""
-    # Inside `guarded`, gradients are finite. Under `across_nodes`, `_check_skips` raises instead.
+    """Whether replicas need a collective to agree on the decision of `should_skip`.
+
+    `should_skip` is the `should_skip_update_fn` of an ``optax.MultiSteps``.
+    """
+    # Inside `guarded`, gradients are finite.
     never_skips = should_skip is optax.skip_not_finite and is_guarded()
+    # `across_nodes` offers no agreement: there, `_check_skips` rejects a function that may skip.
     return not never_skips and not is_for_nodes()
 
 
 def _check_skips() -> None:
     """Raises or logs if ``optax.MultiSteps`` could skip an update on only some replicas."""
-    # The agreement on skips that `announce` sets up takes effect only outside `across_nodes`.
-    if not accumulation.may_skip_alone(_list_unguarded_callers(), not is_for_nodes()):
+    # `announce` makes the replicas agree on skips, but only outside `across_nodes`.
+    if not accumulation.may_skip_alone(
+        _list_unguarded_callers(), counts_agreement=not is_for_nodes()
+    ):
         return
     remedy = "Remove `should_skip_update_fn`; non-finite gradients are already ignored."
     if is_for_nodes():
@@ -142,8 +156,8 @@ def check(axis_name: str) -> None:
     `optax.apply_if_finite` and `optax.MultiSteps` decide on each replica separately. A replica with
     a bad batch would skip the collective, and the others would wait forever.
 
-    Every communicating transform calls this function, so it also turns off JAX's compilation cache
-    where a cached program could run its collectives in the wrong order.
+    Every communicating transform calls this function while it is traced. The wrappers around the
+    transform are found on the call stack.
     """
     try:
         num_replicas = jax.lax.axis_size(axis_name)
@@ -172,7 +186,8 @@ def check(axis_name: str) -> None:
             "`optax.apply_if_finite` must not wrap a transform that communicates between replicas: "
             f"if one replica skipped the update, the others would hang waiting for it. {remedy}"
         )
-    # Simulated replicas wait for nobody.
+    # Replicas that `jax.vmap` simulates cannot hang, but one that skips falls out of step. Only an
+    # `apply_if_finite` outside every guard can see a non-finite gradient, and so skip.
     if num_replicas > 1 and any(is_in(x, "apply_if_finite") for x in _list_unguarded_callers()):
         log_outside_nodes(
             "`optax.apply_if_finite` wraps a transform that communicates between replicas. If one "

@@ -13,6 +13,7 @@ return `default` if such an inspection fails.
 """
 
 import sys
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import jax
@@ -41,6 +42,9 @@ def check(
 ) -> None:
     """Raises a ValueError if per-replica state or weights enter the mapped step as replicated.
 
+    An example is ``jax.pmap(step, in_axes=(None, 0), out_axes=None)``, whose first argument holds
+    the residual of a gradient compressor.
+
     Args:
         axis_name: the name of the replica axis.
         state: the state of the calling transform.
@@ -61,12 +65,18 @@ def check(
     states += nnx_states
     if not states:  # the whole training is inside the mapped function
         return
+
     arguments = zip(jax.tree.leaves(call.arguments), call.is_mapped, strict=False)
-    mapped = [array for array, is_mapped in arguments if is_mapped]
-    is_state_mapped = not set(map(id, mapped)).isdisjoint(map(id, jax.tree.leaves(states)))
-    state_is_unmapped = bool(jax.tree.leaves(own_state)) and not is_state_mapped
-    # Weights have no type of their own. They are known by sizes that only unmapped arrays have.
-    unmapped_sizes = {x.size for x in jax.tree.leaves(call.arguments)} - {x.size for x in mapped}
+    mapped_arrays = [array for array, is_mapped in arguments if is_mapped]
+    mapped_ids = {id(array) for array in mapped_arrays}
+    is_state_mapped = any(id(array) in mapped_ids for array in jax.tree.leaves(states))
+    has_own_state = bool(jax.tree.leaves(own_state))
+    state_is_unmapped = has_own_state and not is_state_mapped
+
+    # Weights have no type by which to find them. They must be unmapped if one has a size that
+    # occurs among the arguments, but in no mapped one.
+    all_sizes = {array.size for array in jax.tree.leaves(call.arguments)}
+    unmapped_sizes = all_sizes - {array.size for array in mapped_arrays}
     weights_are_unmapped = any(x.size in unmapped_sizes for x in jax.tree.leaves(own_weights))
     if not state_is_unmapped and not weights_are_unmapped:
         return
@@ -91,41 +101,58 @@ def _find_nnx_states(arguments: Any) -> list[Any]:
 
 @diagnostics.optional(None)
 def _find_call(axis_name: str) -> _Call | None:
-    """Reads the innermost ``pmap`` or ``shard_map`` over an axis from JAX's stack frames."""
+    """Reads the innermost ``pmap`` or ``shard_map`` over an axis from JAX's stack frames.
 
-    def spec_has_axis(spec: jax.P | None) -> bool:
-        return spec is not None and any(annotations.restrict(spec, (axis_name,)))
-
+    Returns its arguments as one device sees them, which of their leaves are mapped over the axis,
+    and whether all results are; or None if no such call can be read.
+    """
     for frame in chain_order.callers():
         module = frame.f_globals.get("__name__")
         if module not in ("jax._src.pmap", "jax._src.shard_map"):
             continue
+        # These modules have many frames. The one that knows the call has these local variables.
         frame_locals = frame.f_locals
-        # Frames are known by their local variables: first that of `pmap`, then of `shard_map`.
         if {"args", "kwargs", "in_axes_flat", "out_axes"} <= set(frame_locals):
-            is_mapped = [axis is not None for axis in frame_locals["in_axes_flat"]]
-            out_axes = jax.tree.leaves(frame_locals["out_axes"], is_leaf=lambda axis: axis is None)
-            return _Call(
-                (frame_locals["args"], frame_locals["kwargs"]), is_mapped, None not in out_axes
-            )
+            return _read_pmap(frame_locals)
         if {"args", "in_specs_flat", "out_specs", "which_dyn", "axis_names"} <= set(frame_locals):
             if axis_name not in frame_locals["axis_names"]:
                 continue
-            if not all(frame_locals["which_dyn"]):  # static arguments have no specs
-                return None
-            # These arguments are the arrays of all devices; each device has a part of them.
-            leaves, structure = jax.tree.flatten(frame_locals["args"])
-            shard_shapes = (
-                jax.ShapeDtypeStruct(
-                    jax.NamedSharding(frame_locals["mesh"], spec).shard_shape(jnp.shape(x)),
-                    jnp.float32,  # Any dtype will do, since only sizes are compared.
-                )
-                for x, spec in zip(leaves, frame_locals["in_specs_flat"], strict=True)
-            )
-            is_mapped = list(map(spec_has_axis, frame_locals["in_specs_flat"]))
-            maps_all_results = all(map(spec_has_axis, jax.tree.leaves(frame_locals["out_specs"])))
-            return _Call(structure.unflatten(shard_shapes), is_mapped, maps_all_results)
+            return _read_shard_map(frame_locals, axis_name)
     return None
+
+
+def _read_pmap(frame_locals: Mapping[str, Any]) -> _Call:
+    """Describes a call of ``pmap`` from the local variables of JAX's frame.
+
+    In its `in_axes` and `out_axes`, None stands for an unmapped argument or result.
+    """
+    is_mapped = [axis is not None for axis in frame_locals["in_axes_flat"]]
+    out_axes = jax.tree.leaves(frame_locals["out_axes"], is_leaf=lambda axis: axis is None)
+    arguments = frame_locals["args"], frame_locals["kwargs"]
+    return _Call(arguments, is_mapped, maps_all_results=None not in out_axes)
+
+
+def _read_shard_map(frame_locals: Mapping[str, Any], axis_name: str) -> _Call | None:
+    """Describes a call of ``shard_map`` from the local variables of JAX's frame.
+
+    The frame holds global arrays, whereas the transform sees one device's shards. So each argument
+    is replaced by its shard's shape: [8, 3] under ``P(axis_name)`` on 8 devices becomes [1, 3].
+    """
+
+    def spec_has_axis(spec: jax.P | None) -> bool:
+        return spec is not None and any(annotations.restrict(spec, (axis_name,)))
+
+    if not all(frame_locals["which_dyn"]):  # Some arguments are static, and have no specs.
+        return None
+    global_arrays, structure = jax.tree.flatten(frame_locals["args"])
+    in_specs = frame_locals["in_specs_flat"]
+    shards = []
+    for array, spec in zip(global_arrays, in_specs, strict=True):
+        shape = jax.NamedSharding(frame_locals["mesh"], spec).shard_shape(jnp.shape(array))
+        shards.append(jax.ShapeDtypeStruct(shape, jnp.float32))  # Only sizes are compared.
+    is_mapped = [spec_has_axis(spec) for spec in in_specs]
+    maps_all_results = all(map(spec_has_axis, jax.tree.leaves(frame_locals["out_specs"])))
+    return _Call(structure.unflatten(shards), is_mapped, maps_all_results)
 
 
 def check_own(params: Any, axis_name: str) -> None:
@@ -137,7 +164,7 @@ def check_own(params: Any, axis_name: str) -> None:
     """
     surroundings.check(axis_name)
     if not _varies(jax.lax.axis_index(axis_name), axis_name):
-        return  # Not even the position varies, hence types are not checked.
+        return  # With `check_vma=True`, the type of the replica's index would say that it varies.
     for path, leaf in jax.tree_util.tree_leaves_with_path(params):
         if not _varies(leaf, axis_name):
             raise ValueError(

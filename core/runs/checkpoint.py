@@ -70,37 +70,49 @@ def save(
     """
     if keep < 1:
         raise ValueError(f"`keep` must be at least 1, got {keep}.")
-    on_device = _flatten(state)
-    leaves = {name: _to_host(leaf) for name, leaf in on_device.items()}
+    device_leaves = _flatten(state)
+    host_leaves = {name: _to_host(leaf) for name, leaf in device_leaves.items()}
     entries = {
         name: _describe(leaf) | {"random_key": _prng_impl_name(leaf)}
-        for name, leaf in on_device.items()
+        for name, leaf in device_leaves.items()
     }
     # A leaf whose value differs between processes is stored for all of them, [processes, ...].
-    for name in _find_differing(on_device, leaves):
-        leaves[name] = _stack_processes(leaves[name])
+    for name in _find_differing(device_leaves, host_leaves):
+        host_leaves[name] = _stack_processes(host_leaves[name])
         entries[name]["process_count"] = jax.process_count()
+
+    # Each process calls `processes.largest` exactly once below, with whether it has failed. So the
+    # others wait for the first one, and learn of its failure.
     try:
         if processes.is_first():
-            entries = {name: x | {"crc32": _checksum(leaves[name])} for name, x in entries.items()}
+            for name, entry in entries.items():
+                entry["crc32"] = _checksum(host_leaves[name])
             content = {"metadata": metadata, "leaves": entries}
             store = Store(
                 folder, _LAYOUT, keep=keep, continued_step=continued_step, keeps_later=keeps_later
             )
-            _write(store, step, leaves, content)
+            _write(store, step, host_leaves, content)
     except Exception:
-        processes.largest(True)  # Tells the other processes, which wait in the same call below.
+        processes.largest(True)
         raise
-    if processes.largest(False):
+    has_first_failed = processes.largest(False)
+    if has_first_failed:
         raise OSError(f"the first process has failed to save step {step} in {folder}.")
 
 
 def _find_differing(on_device: dict[str, Any], leaves: dict[str, np.ndarray]) -> list[str]:
-    """Lists the process-local leaves whose values differ between processes."""
+    """Lists the names of the leaves whose values differ between processes, by their checksums.
+
+    `on_device` has the state's leaves, and `leaves` their NumPy copies. An array that is sharded
+    over several processes has one global value, so it is not compared.
+    """
     if not processes.are_several():
         return []
-    local = [name for name, x in on_device.items() if getattr(x, "is_fully_addressable", True)]
-    first, *others = processes.collect({name: _checksum(leaves[name]) for name in local})
+    local_names = [
+        name for name, leaf in on_device.items() if getattr(leaf, "is_fully_addressable", True)
+    ]
+    own_checksums = {name: _checksum(leaves[name]) for name in local_names}
+    first, *others = processes.collect(own_checksums)  # an all-gather
     return [name for name in first if any(other.get(name) != first[name] for other in others)]
 
 
@@ -115,9 +127,10 @@ def _write(store: Store, step: int, leaves: dict[str, np.ndarray], content: Any)
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
     record = {"content": content, "crc32": manifest.sum_json(content)}
-    # orbax takes no array without elements; the record is enough to restore those.
-    stored = {name: x for name, x in leaves.items() if x.size}
-    stored |= {name: x.view(np.uint8) for name, x in stored.items() if _is_stored_as_bytes(x.dtype)}
+    stored = {}
+    for name, array in leaves.items():
+        if array.size:  # orbax accepts no empty array; the record is enough to restore those.
+            stored[name] = array.view(np.uint8) if _is_stored_as_bytes(array.dtype) else array
     items = {"state": orbax.args.StandardSave(stored), "record": orbax.args.JsonSave(record)}
     # The scan finds NaN and infinity. These NumPy arrays are copies of the run's JAX arrays.
     scan = divergence.start_scan(leaves, are_device_arrays=True)
@@ -154,19 +167,27 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         return None
     step, (leaves, content) = found
     path = Path(folder, str(step))
-    # Leaves that differed between processes were saved stacked, and each process takes its own.
-    # If the number of processes has changed, float leaves fall back to the first process's value.
-    stacked = {name: leaves[name] for name, x in content["leaves"].items() if "process_count" in x}
-    uses_first_process = [
-        name
-        for name, x in stacked.items()
-        if len(x) != jax.process_count() and jnp.issubdtype(x.dtype, jnp.inexact)
-    ]
-    for name, x in stacked.items():
-        leaves[name] = x[0] if name in uses_first_process else select_own(x, f"`{name}`", path)
-    if uses_first_process:
-        host_values.report_first_floats(path, uses_first_process)
+    _select_own_values(leaves, content["leaves"], path)
     return step, _unflatten(template, leaves, content["leaves"], path), content["metadata"]
+
+
+def _select_own_values(leaves: dict[str, np.ndarray], entries: dict[str, Any], path: Path) -> None:
+    """Replaces, in place, each leaf that was saved as [processes, ...] by this process's slice.
+
+    `save` stacks the leaves whose values differ between processes. If the number of processes has
+    changed since, a float leaf gets the first process's value, and any other leaf raises.
+    """
+    stacked = {name: leaves[name] for name, entry in entries.items() if "process_count" in entry}
+    taken_from_first = []
+    for name, by_process in stacked.items():
+        has_count_changed = len(by_process) != jax.process_count()
+        if has_count_changed and jnp.issubdtype(by_process.dtype, jnp.inexact):
+            leaves[name] = by_process[0]
+            taken_from_first.append(name)
+        else:
+            leaves[name] = select_own(by_process, f"`{name}`", path)
+    if taken_from_first:
+        host_values.report_first_floats(path, taken_from_first)
 
 
 def check_writable(folder: str | Path) -> None:
@@ -201,11 +222,15 @@ def _find_owner(checkpoint: Location, names: set[str]) -> Owner | None:
 
     A user's folder may also have a number as its name.
     """
-    if manifest.NAME in names:  # `_ITEMS` tell it from a checkpoint with another layout.
-        return Owner.GOSSAMER if names & _ITEMS else None
-    # Releases up to 0.8.0 wrote no manifest. Other programs have orbax write a "state" too, but no
-    # "record" beside it.
-    return Owner.GOSSAMER if "record" in names and names <= _ITEMS | ORBAX_MARKS else None
+    if manifest.NAME in names:
+        # `Checkpointer` writes a manifest too, but has neither a "state" nor a "record" folder.
+        is_ours = bool(names & _ITEMS)
+    else:
+        # Releases up to 0.8.0 wrote no manifest. Other programs have orbax write a "state" too, but
+        # no "record" beside it.
+        has_foreign_entries = bool(names - _ITEMS - ORBAX_MARKS)
+        is_ours = "record" in names and not has_foreign_entries
+    return Owner.GOSSAMER if is_ours else None
 
 
 _LAYOUT = Layout(_ITEMS, _find_owner)
@@ -269,30 +294,41 @@ def _flatten(tree: Any) -> dict[str, Any]:
 def _unflatten(template, leaves, entries, path):
     """Rebuilds the template's tree from stored leaves; raises if names, shapes or dtypes differ.
 
-    Older optimizer states, half-precision leaves and another number of replicas are converted.
+    Older optimizer states, half-precision leaves and another number of replicas are converted
+    first. `leaves` has the stored arrays by name, and `entries` their descriptions in the record.
+    `path` is the checkpoint's folder, for messages.
     """
     # Old checkpoints may have error-feedback residuals of arrays that the template leaves out.
     template = error_feedback.as_stored(template, leaves)
+    # `expected` and `stored` map each name to a shape and a dtype. Each conversion below updates
+    # `stored` along with the arrays, so that the two must be equal in the end.
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     leaves, entries = _convert_optimizer(leaves, entries, expected)
     stored = {
         name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in entries.items()
     }
-    # Leaves stored in half precision are widened where the template has float32.
+
     for name in stored.keys() & expected.keys():
-        if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
-            leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
-    # `counter` names a leaf of shape [replicas], whose length may have changed since the save.
-    if counter := _find_replica_counter(stored, expected):
-        leaves = _resize_replica_axis(leaves, stored, counter, expected[counter]["shape"][0], path)
-    if counter == "steps" and not any(map(_is_statistic, stored)):
-        # Asynchronous runs up to release 0.3 stored no statistics; they take the template's.
+        is_half_precision = stored[name]["dtype"].endswith("float16")  # also bfloat16
+        if is_half_precision and expected[name]["dtype"] == "float32":
+            leaves[name] = leaves[name].astype(np.float32)
+            stored[name]["dtype"] = "float32"
+
+    counter_name = _find_replica_counter(stored, expected)  # of a leaf [replicas], or None
+    if counter_name:
+        (num_learners,) = expected[counter_name]["shape"]
+        leaves = _resize_replica_axis(leaves, stored, counter_name, num_learners, path)
+
+    # Asynchronous runs up to release 0.3 stored no running statistics; they get the template's.
+    is_asynchronous = counter_name == "steps"
+    if is_asynchronous and not any(map(_is_statistic, stored)):
         initial_statistics = {
-            name: x for name, x in _flatten(template).items() if _is_statistic(name)
+            name: leaf for name, leaf in _flatten(template).items() if _is_statistic(name)
         }
         leaves = leaves | initial_statistics
         stored |= {name: expected[name] for name in initial_statistics}
         entries = entries | {name: {"random_key": None} for name in initial_statistics}
+
     if expected != stored:
         raise ValueError(
             f"`template` must have the tree of the checkpoint {path}, but "
@@ -321,12 +357,18 @@ def _convert_optimizer(
 def _find_replica_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:
     """Names the leaf whose length is the number of replicas; None for a state without replicas.
 
-    It is "skipped" in a `TrainState`, and "steps" in the state of an asynchronous run.
+    A training state with replicas has a counter of shape [replicas]: "skipped" in a `TrainState`,
+    and "steps" in an asynchronous run. `stored` and `expected` map the names of the checkpoint's
+    and the template's leaves to their shapes and dtypes.
     """
-    if not any(name.partition(".")[0] == "params" for name in stored):
+    is_training_state = any(name.partition(".")[0] == "params" for name in stored)
+    if not is_training_state:
         return None
     for name in ("skipped", "steps"):
-        if all(len(x.get(name, {}).get("shape", ())) == 1 for x in (stored, expected)):
+        if name not in stored or name not in expected:
+            continue
+        # Without replicas, the counter is a scalar.
+        if len(stored[name]["shape"]) == 1 and len(expected[name]["shape"]) == 1:
             return name
     return None
 
@@ -344,7 +386,9 @@ def _resize_replica_axis(
 ) -> dict[str, np.ndarray]:
     """Changes the number of replicas: each new one gets the mean of the stored ones.
 
-    The shapes in `stored` are updated to match.
+    Every leaf is [stored replicas, ...], and is returned as [num_learners, ...]. `stored` has the
+    shape and dtype of each leaf, and is updated to match. `counter` names a leaf of the shape
+    [stored replicas].
     """
     if (num_stored := stored[counter]["shape"][0]) == num_learners:
         return leaves

@@ -130,9 +130,11 @@ class CheckpointFolder:
             return
         # In a bucket, the draft is written under the step's name, which must be free and marked.
         if is_occupied and step == continued_step:  # The run saves its own step once more.
-            # A bucket moves a folder file by file, which would leave neither half complete.
-            self._discard_stand_in(self._stand_in(step))
-            buckets.copy_folder(target, self._stand_in(step))
+            # Keep the old version as the stand-in. Copy it, and only then hide and remove it: a
+            # bucket moves a folder file by file, so a kill could leave neither copy complete.
+            stand_in = self._stand_in(step)
+            self._discard_stand_in(stand_in)
+            buckets.copy_folder(target, stand_in)
             self._mark(step).write_text("")
             _remove_tree(target)
             return
@@ -143,6 +145,9 @@ class CheckpointFolder:
     def publish(self, step: int, draft: Location, continued_step: int, keeps_later: bool) -> None:
         """Makes a complete draft the checkpoint of its step, atomically, and the newest one.
 
+        If a run has gone back to step 100 and saves step 150, a checkpoint of step 200 is renamed
+        to "200-skipped-1", since a restart would otherwise resume from it.
+
         Args:
             step: the number of finished steps.
             draft: the result of `name_draft`.
@@ -151,18 +156,19 @@ class CheckpointFolder:
             keeps_later: whether the later checkpoints are set aside. Otherwise ours are removed,
                 once the draft is published.
         """
-        target, superseded = self.path / str(step), []
+        target = self.path / str(step)
+        superseded = []  # later steps, which are removed only once the new checkpoint is safe
         for other_step, (path, _) in reversed(self.list_checkpoints().items()):
             if other_step > step and not keeps_later and self._is_all_ours(path):
                 superseded.append(other_step)
             elif other_step > continued_step:
                 self._set_aside(path)
-            elif path == target:  # The run saves its own step once more.
+            elif path == target:  # The step is saved again; its old version becomes the stand-in.
                 self._discard_stand_in(self._stand_in(step))
                 os.rename(target, self._stand_in(step))
         if self._can_rename:
             os.rename(draft, target)
-            sync(self.path)  # Old checkpoints are removed next.
+            sync(self.path)  # The rename must be on the disk before old checkpoints are removed.
         else:  # In a bucket, the draft already has the step's name, and only its mark hides it.
             self._mark(step).unlink()
         with housekeeping(f"remove the checkpoints that {target} replaces"):
@@ -192,8 +198,10 @@ class CheckpointFolder:
 
     def _remove_own_parts(self, checkpoint: Location) -> None:
         """Removes the files that we and orbax wrote, and then the folder if it is empty."""
-        # Our own files go last, so that what a kill leaves does not look like another program's.
-        for name in sorted(filter(self._is_own_part, _list_names(checkpoint)), key=is_own_file):
+        own_parts = filter(self._is_own_part, _list_names(checkpoint))
+        # orbax's files go first, and those that we add, such as the manifest, last (False sorts
+        # before True). What a kill leaves then does not look like another program's checkpoint.
+        for name in sorted(own_parts, key=is_own_file):
             _remove_tree(checkpoint / name)
         with contextlib.suppress(OSError, ValueError):  # It is not empty, on disk or in a bucket.
             checkpoint.rmdir()
@@ -220,25 +228,40 @@ class CheckpointFolder:
         return not is_foreign and all(map(self._is_own_part, _list_names(checkpoint)))
 
     def _remove_unfinished(self, next_step: int) -> None:
-        """Removes the drafts, marked checkpoints and unused stand-ins of interrupted saves."""
+        """Removes the drafts, marked checkpoints and unused stand-ins of interrupted saves.
+
+        `next_step` is the step that is about to be saved. Only a failure to remove its own
+        leftovers raises, since they are in the way; other failures are logged.
+        """
         for name in _list_names(self.path):
-            marked = _MARK.fullmatch(name)  # ".<step>.unfinished"; group 1 is the step
-            if marked and int(marked[1]) == next_step:
-                self._remove_under_mark(next_step)  # It is in the way, so a failure fails the save.
+            if mark := _MARK.fullmatch(name):
+                self._remove_marked(mark[1], next_step)
                 continue
-            with housekeeping(f"remove {self.path / (marked[1] if marked else name)}"):
+            with housekeeping(f"remove {self.path / name}"):
                 if _DRAFT.fullmatch(name):
                     _remove_tree(self.path / name)
-                elif marked and int(marked[1]) > next_step and not self._can_rename:
-                    # The mark stays until the run has passed that step. Its writer may be frozen,
-                    # and what it writes on waking must not look like the newest checkpoint.
-                    self._remove_own_parts(self.path / marked[1])
-                elif marked:
-                    self._remove_under_mark(int(marked[1]))
                 elif name.endswith(_STAND_IN_SUFFIX) and _parse_step(name) is not None:
+                    # If its step was never finished, the stand-in is that step's only checkpoint.
                     in_use = [path.name for path, _ in self.list_checkpoints().values()]
                     if name not in in_use:
                         self._discard_stand_in(self.path / name)
+
+    def _remove_marked(self, folder_name: str, next_step: int) -> None:
+        """Removes a checkpoint that is marked as unfinished, before `next_step` is saved.
+
+        `folder_name` is the checkpoint's step as text, such as "200" for the mark .200.unfinished.
+        """
+        step = int(folder_name)
+        if step == next_step:
+            self._remove_under_mark(step)  # It is in the way, so a failure fails the save.
+            return
+        with housekeeping(f"remove {self.path / folder_name}"):  # only logs an error
+            if step > next_step and not self._can_rename:
+                # In a bucket, the mark stays until the run has passed that step. Its writer may be
+                # suspended, and what it writes on waking must not look like the newest checkpoint.
+                self._remove_own_parts(self.path / folder_name)
+            else:
+                self._remove_under_mark(step)
 
     def _discard_stand_in(self, stand_in: Location) -> None:
         """Removes a stand-in, if there is one; if it is not all ours, sets it aside instead."""

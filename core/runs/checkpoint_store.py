@@ -103,17 +103,15 @@ class Store:
         Args:
             read: loads a checkpoint whose checksums are right, or that has none. It may raise
                 `manifest.DamagedError`, which it must then do in all processes that take part.
-            initial: the arrays of a new run by name, see `divergence`.
+            initial: the arrays of a new run by name. Comparing with them tells diverged weights
+                from values that are non-finite on purpose, see `divergence`.
             chosen_step: the step to read instead, whatever its values are.
-            remedy: how the user can resume from a `{step}` that is skipped.
+            remedy: for messages, how the user can resume from a `{step}` that is skipped.
 
         Raises:
             ValueError: if all checkpoints are damaged, or the chosen one is damaged or missing.
         """
-        names = [(step, x.path.name) for step, x in self._folder.list_checkpoints().items()]
-        if self._is_collective:  # A network file system may show new entries late to other hosts.
-            names = processes.collect(names)[0]
-        paths = {step: self._folder.path / name for step, name in names}
+        paths = self._list_paths()
         if chosen_step is not None:
             return self._restore_chosen(read, chosen_step, paths)
         manifests = {step: _read_manifest(path) or _UNKNOWN for step, path in paths.items()}
@@ -125,9 +123,12 @@ class Store:
             )
             for step in steps
         }
-        # Try the newest first, and diverged ones last. If all have diverged, one is still resumed:
-        # starting over would lose them, and the user must decide that.
-        for step in sorted(steps, key=lambda step: (bool(diverged[step]), -step)):
+        # Diverged checkpoints come last. If all have diverged, one is still resumed: starting over
+        # would lose them, and the user must decide that.
+        newest_first = sorted(steps, reverse=True)
+        candidates = [step for step in newest_first if not diverged[step]]
+        candidates += [step for step in newest_first if diverged[step]]
+        for step in candidates:
             try:
                 result = self._read(read, step, paths[step])
             except manifest.DamagedError as error:
@@ -167,10 +168,14 @@ class Store:
     ) -> None:
         """Writes a checkpoint in the background; the arrays may be donated once this returns.
 
+        The call itself prepares the folder and starts orbax's write. A thread then waits for that,
+        adds the manifest, publishes the draft and removes old checkpoints; `wait` raises its error.
+        After each phase the processes meet, so that a failure in one makes all of them raise.
+
         Args:
             step: the number of finished steps.
             items: orbax's arguments for each subfolder of the checkpoint.
-            scan: the result of `divergence.start_scan` for the arrays.
+            scan: returns which arrays hold NaN or infinity; a result of `divergence.start_scan`.
             complete: adds files to the draft that orbax has written, or checks it.
             exception: the name of the exception that has ended the run. With one, the checkpoint
                 is provisional, see `retention`.
@@ -220,7 +225,12 @@ class Store:
             raise
 
         def finish() -> None:
-            """Runs in the background: waits for the write, verifies, publishes and prunes."""
+            """Completes the save in a background thread, in every process.
+
+            Once orbax has written the draft, the leader gets each process's checksums and findings,
+            publishes the draft and removes old checkpoints. A failure discards the draft, and
+            `give_up` keeps the other processes from waiting for this one.
+            """
             try:
                 with self._discarding_on_failure(step, draft):
                     writer.close()  # waits for the arrays
@@ -271,6 +281,15 @@ class Store:
     def _locate(self, step: int) -> Location:
         return self._folder.path / str(step)
 
+    def _list_paths(self) -> dict[int, Location]:
+        """Returns the folder of each finished checkpoint by step, the same in all processes."""
+        checkpoints = self._folder.list_checkpoints()
+        names = [(step, checkpoint.path.name) for step, checkpoint in checkpoints.items()]
+        if self._is_collective:
+            # All go by process 0, since a network file system may show new entries late to others.
+            names = processes.collect(names)[0]
+        return {step: self._folder.path / name for step, name in names}
+
     def _check_lock(self) -> None:
         if self._is_leader:
             # Raises if another run has taken the folder over, or if that cannot be ruled out.
@@ -293,8 +312,14 @@ class Store:
         continued_step: int,
         exception: str | None,
     ) -> None:
-        """Merges all processes' checksums and findings into a manifest, and publishes the draft."""
-        sums = {name: x for process_sums, _ in reports for name, x in process_sums.items()}
+        """Merges all processes' checksums and findings into a manifest, and publishes the draft.
+
+        `reports` has a pair for each process: its files' checksums, and its arrays' findings. The
+        folder's lock is checked before each write, since another run may take over at any time.
+        """
+        sums = {}
+        for process_sums, _ in reports:
+            sums |= process_sums
         findings = divergence.merge(process_findings for _, process_findings in reports)
         self._check_lock()  # In a bucket, a new writer's checkpoint may have the draft's name.
         manifest.write(draft, manifest.Manifest(sums, findings, exception))
@@ -303,31 +328,43 @@ class Store:
 
     @contextlib.contextmanager
     def _failing_together(self, topic: str, step: int) -> Iterator[None]:
-        """Raises in all processes if the block fails in any: OSError, unless the lock is lost."""
+        """Raises in all processes if the block fails in any, so that none waits for another.
+
+        After the block, each process sends one report under `topic`: None for success, or else
+        [is_lock_lost, reason]. The error is `locks.InUseError` if another run has taken the
+        folder's lock, and otherwise an OSError.
+        """
         try:
             yield
         except Exception as error:
-            is_lost = isinstance(error, locks.InUseError)
-            self.exchange(topic, [is_lost, orbax_errors.reason(error)], self._write_seconds)
-            if is_lost or isinstance(error, OSError):
+            is_lock_lost = isinstance(error, locks.InUseError)
+            self.exchange(topic, [is_lock_lost, orbax_errors.reason(error)], self._write_seconds)
+            if is_lock_lost or isinstance(error, OSError):
                 raise
             raise OSError(f"{self._locate(step)}: {orbax_errors.reason(error)}") from error
-        # Each process sends None for success, or [is_lost, reason]. A timeout gives no list at all.
-        failures = self.exchange(topic, None, self._write_seconds) or [[False, "it is too slow"]]
-        for is_lost, reason in filter(None, failures):
-            if is_lost:
+        reports = self.exchange(topic, None, self._write_seconds)
+        if not reports:  # The exchange has timed out.
+            raise OSError(f"another process has failed to save step {step}: it is too slow")
+        for report in reports:
+            if report is None:
+                continue
+            is_lock_lost, reason = report
+            if is_lock_lost:
                 raise locks.InUseError(reason)
             raise OSError(f"another process has failed to save step {step}: {reason}")
 
     @contextlib.contextmanager
     def _discarding_on_failure(self, step: int, draft: Location) -> Iterator[None]:
-        """Frees a failed draft's space, and raises one OSError, unless the lock is lost."""
+        """Turns any failure of the block into one OSError, and removes the half-written draft.
+
+        If another run has taken the folder over, it raises `locks.InUseError` and removes nothing.
+        """
         try:
             with orbax_errors.as_one_error(self._locate(step)):
                 yield
         except OSError:
             if self._is_leader:
-                folder_lock.check(self._folder.path)  # A new writer removes the old one's draft.
+                folder_lock.check(self._folder.path)  # A takeover may have caused the failure.
                 self._folder.discard_drafts(draft)
             raise
 
@@ -381,7 +418,11 @@ class Store:
     def _report_divergence(
         self, resumed: int, diverged: Mapping[int, divergence.Divergence | None], remedy: str
     ) -> None:
-        """Reports the newest diverged checkpoint, unless it is older than the `resumed` step."""
+        """Reports the newest diverged checkpoint, unless it is older than the `resumed` step.
+
+        `diverged` has, for each step, the evidence that its weights have diverged, or None.
+        `remedy` is a text that tells the user how to resume from a `{step}` anyway.
+        """
         newest = max((step for step, evidence in diverged.items() if evidence), default=-1)
         if newest < resumed or (evidence := diverged[newest]) is None:
             return
@@ -403,7 +444,8 @@ class Store:
         """Removes the old checkpoints that `retention` does not keep, if gossamer wrote them."""
         checkpoints = self._folder.list_checkpoints()
         manifests = {step: _read_manifest(x.path) for step, x in checkpoints.items()}
-        # `finite_array` names an array that is healthier at that step than at all later ones.
+        # An old checkpoint stays if it is the last in which some array was still finite, or less
+        # affected. `finite_array` then names that array, and is otherwise None.
         for step, finite_array in retention.find_old(manifests, self._keep):
             if checkpoints[step].owner is not Owner.GOSSAMER:
                 continue

@@ -53,9 +53,9 @@ def find_changed(checkpoint: Location, checksums: Mapping[str, Checksum]) -> str
             is_intact = _compute_crc32(checkpoint / name) == expected
         else:
             found = bucket_listing.get(name) or _describe(checkpoint / name)
-            # If either checksum is unknown, only the sizes are compared.
-            crcs = {found.crc32c, expected.crc32c} - {None}
-            is_intact = found.size == expected.size and len(crcs) <= 1
+            is_intact = found.size == expected.size
+            if found.crc32c is not None and expected.crc32c is not None:
+                is_intact = is_intact and found.crc32c == expected.crc32c
         if not is_intact:
             return name
     return None

@@ -53,7 +53,10 @@ def start_scan(
     """Starts scanning this process's shards for non-finite values, without blocking.
 
     Returns a function that waits for the findings. The arrays may be donated before it is called.
-    With `are_device_arrays`, NumPy arrays count as copies of JAX arrays.
+
+    If JAX arrays with scattered NaNs make up most of the state, each of them is marked as mostly
+    affected, however few NaNs it has. NumPy arrays take no part in that rule, unless
+    `are_device_arrays` says that they are host copies of JAX arrays.
     """
     floats = {name: x for name, x in arrays.items() if _is_float_array(x)}
     pending_scans = {
@@ -69,14 +72,20 @@ def start_scan(
         findings = {}
         while pending_scans:  # Popping frees each array as soon as it is examined.
             name, shard_scans = pending_scans.popitem()
-            shard_findings = [wait_for_finding() for wait_for_finding in shard_scans]
-            findings = merge([findings, *({name: x} for x in shard_findings if x)])
-        # If arrays with scattered NaNs make up most of the state, they all count as affected.
-        # "Scattered" means not confined to whole rows, as when one model of a sweep diverges.
-        spreading = (name for name, x in findings.items() if x.has_nan and x.is_scattered)
-        with_nan = [name for name in spreading if name in jax_sizes]
-        if sum(jax_sizes[name] for name in with_nan) > total_size / 2:
-            findings |= {x: findings[x]._replace(is_mostly_affected=True) for x in with_nan}
+            for wait_for_finding in shard_scans:
+                if shard_finding := wait_for_finding():  # None for a finite shard
+                    findings = merge([findings, {name: shard_finding}])
+        # NaNs that fill whole rows and spare all others do not count as scattered, since they may
+        # be one diverged model of a sweep.
+        with_scattered_nan = [
+            name
+            for name, finding in findings.items()
+            if finding.has_nan and finding.is_scattered and name in jax_sizes
+        ]
+        affected_size = sum(jax_sizes[name] for name in with_scattered_nan)
+        if affected_size > total_size / 2:
+            for name in with_scattered_nan:
+                findings[name] = findings[name]._replace(is_mostly_affected=True)
         return findings
 
     return finish
@@ -101,13 +110,14 @@ def list_suspects(
     for name in sorted(name for name, finding in findings.items() if finding.is_mostly_affected):
         array = initial.get(name)
         if _is_float_array(array):
+            shards = _list_shards(array, all_replicas=True)
             # A scan returns None for a finite shard.
-            is_deliberate = any(
-                _start_shard_scan(x)() for x in _list_shards(array, all_replicas=True)
-            )
-        else:  # An abstract array has no values, and scripts begin with infinity, not with NaN.
-            is_deliberate = not findings[name].has_nan
-        if not _holds_anywhere(is_deliberate, is_collective):
+            starts_non_finite = any(_start_shard_scan(shard)() for shard in shards)
+        else:
+            # The initial values are unknown. A script may well begin with infinity, as for its best
+            # loss, but hardly with NaN.
+            starts_non_finite = not findings[name].has_nan
+        if not _holds_anywhere(starts_non_finite, is_collective):
             suspects.append(name)
     return suspects
 
@@ -118,6 +128,8 @@ def judge(
     """Decides whether a checkpoint's weights have diverged, by the module docstring's rules.
 
     `initial` has the arrays of a new run, which show the ones that are initialized randomly.
+    Returns the name of an affected array and whether the verdict is certain, or None if the
+    checkpoint looks healthy.
     """
     sizes = {name: x.size for name, x in initial.items() if _has_float_dtype(x)}
     suspects = list_suspects(findings, initial, is_collective=is_collective)
@@ -139,12 +151,15 @@ def judge(
     all_non_finite = [name for name in suspects if findings[name].is_wholly_affected]
     if all_non_finite and are_most_of_state(all_non_finite):
         return Divergence(all_non_finite[0], is_most_of_state=True)
-    # The rest are guesses. Of an abstract initial array, only the shape is known.
+    # The rest are guesses. Small random weights, such as adapters on a frozen model, are not most
+    # of the state, but take other arrays with them.
+    if randomly_initialized and len(suspects) > 1:
+        return Divergence(randomly_initialized[0], is_most_of_state=False)
+    # An abstract initial array has no values that could show whether it starts random.
     abstract = [name for name in suspects if not _is_float_array(initial[name])]
-    # Small random weights have taken other arrays with them, as adapters on a frozen model do.
-    is_spreading = bool(randomly_initialized) and len(suspects) > 1
-    if is_spreading or (abstract and are_most_of_state(abstract)):
-        return Divergence((randomly_initialized or abstract)[0], is_most_of_state=False)
+    if abstract and are_most_of_state(abstract):
+        name = (randomly_initialized or abstract)[0]
+        return Divergence(name, is_most_of_state=False)
     return None
 
 
@@ -172,7 +187,11 @@ def _is_float_array(leaf: Any) -> bool:
 
 
 def _list_shards(array: Any, all_replicas: bool = False) -> list[Any]:
-    """Lists the local shards to scan; a replicated shard goes to one process, or to all."""
+    """Lists the shards of an array that this process must scan.
+
+    Of a shard that several devices hold, only the first copy is listed, so that the processes
+    together scan each element once. With `all_replicas`, each process lists all that it holds.
+    """
     if isinstance(array, np.ndarray):
         return [array]
     if array.is_fully_replicated and (array.is_fully_addressable or all_replicas):
@@ -195,11 +214,12 @@ def _start_shard_scan(shard: Any) -> Callable[[], Finding | None]:
         if not non_finite_fraction:
             return None
         has_several = size > 1  # A single value, such as the last loss, shows nothing.
-        is_mostly, is_wholly = (
-            has_several and bool(non_finite_fraction > 0.5),
-            has_several and not has_finite,
+        return Finding(
+            has_nan=bool(has_nan),
+            is_mostly_affected=has_several and bool(non_finite_fraction > 0.5),
+            is_wholly_affected=has_several and not has_finite,
+            is_scattered=bool(is_scattered),
         )
-        return Finding(bool(has_nan), is_mostly, is_wholly, bool(is_scattered))
 
     return finish
 
@@ -212,19 +232,22 @@ def _is_on_host(shard: Any) -> bool:
 
 
 def _measure(values: Any, numpy: Any) -> tuple[Any, Any, Any, Any]:
-    """Returns the non-finite fraction, whether any is NaN, whether any is finite, `is_scattered`.
+    """Returns (non-finite fraction, has_nan, has_finite, is_scattered) of an array's elements.
+
+    Non-finite values are scattered, unless they fill some rows entirely and spare all others, as
+    when one model of a sweep diverges: [[nan, 1], [1, 1]] is scattered, [[nan, nan], [1, 1]] not.
 
     `numpy` is the module to compute with: `np` on the host, or `jnp` under `jax.jit`.
     """
     is_finite = numpy.isfinite(values)
     if numpy is np and is_finite.all():  # the usual case, in one pass
         return 0.0, False, True, False
-    # Non-finite values are scattered, unless they fill some rows entirely and spare all others.
     is_scattered = True
     if values.ndim > 1:
         row_axes = tuple(range(1, values.ndim))
         has_mixed_row = (is_finite.any(row_axes) != is_finite.all(row_axes)).any()
-        is_scattered = has_mixed_row | ~is_finite.any()
+        spares_no_row = ~is_finite.any()
+        is_scattered = has_mixed_row | spares_no_row
     return numpy.mean(~is_finite), numpy.isnan(values).any(), is_finite.any(), is_scattered
 
 

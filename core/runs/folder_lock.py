@@ -149,7 +149,11 @@ def _remove_if_abandoned(file: Location) -> None:
 
 
 def _wait_until_abandoned(read: Callable[[], bytes | None]) -> None:
-    """Waits until a lock file is gone or stale; raises `locks.InUseError` if it is renewed."""
+    """Waits until a lock file is gone or stale; raises `locks.InUseError` if it is renewed.
+
+    `read` returns the file's content, or None if it is gone. A live holder changes the content
+    every few seconds, so the file is stale once it has stayed the same for `_FROZEN_SECONDS`.
+    """
     first_seen = content = read()
     deadline = time.monotonic() + _FROZEN_SECONDS
     while content is not None:
@@ -190,7 +194,7 @@ class _Lease(abc.ABC):
                 self._release()
 
     def is_lost(self) -> bool:
-        """Returns whether another process has taken over."""
+        """Reads the lock file, and returns whether another process has taken the folder over."""
         # An expired lease is renewed at once, before another process can take over.
         self._update(renews=self.has_expired())
         return self._is_lost
@@ -213,9 +217,10 @@ class _Lease(abc.ABC):
             try:
                 self._is_lost = not self._compare_and_renew(renews)
             except FileNotFoundError:
-                # Either the next holder has finished already, or somebody has deleted the file.
-                # Only an expired lease can have had a successor. In both cases, the lease ends.
-                self._is_lost, self._renewed_time = self.has_expired(), None
+                # Either a successor has come and finished, or somebody has just deleted the file.
+                # Only an expired lease can have had a successor.
+                self._is_lost = self.has_expired()
+                self._renewed_time = None  # In both cases, the lease ends.
             except OSError:  # A network failure proves nothing; the next renewal tries again.
                 pass
             else:

@@ -78,8 +78,14 @@ def read(checkpoint: Location) -> Manifest | None:
 
 def _read_finding(flags: list[bool]) -> Finding:
     """Converts the stored flags of one array to a `Finding`, from either file format."""
-    if len(flags) == 2:  # The first format does not tell "mostly" from "wholly".
-        return Finding(*flags, is_wholly_affected=flags[1], is_scattered=True)
+    if len(flags) == 2:  # The first format does not tell "mostly" from "wholly" non-finite.
+        has_nan, is_affected = flags
+        return Finding(
+            has_nan,
+            is_mostly_affected=is_affected,
+            is_wholly_affected=is_affected,
+            is_scattered=True,
+        )
     return Finding(*flags)
 
 
@@ -98,7 +104,8 @@ def verify(checkpoint: Location, *, is_collective: bool) -> Manifest | None:
     try:
         manifest = read(checkpoint)
         listed = manifest.checksums if manifest else {}
-        # Share the files by the process that wrote them; there may be fewer processes than then.
+        # Each process checks the files that it wrote. With fewer processes than at the save, they
+        # take turns: of two, process 0 checks the files of the writers 0, 2, 4 and so on.
         local_checksums = {
             name: x for name, x in listed.items() if checksums.find_writer(name) % count == index
         }

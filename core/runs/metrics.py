@@ -185,15 +185,21 @@ def cut_log(path: str | Path, step: int) -> None:
     path = Path(path)
     if not path.exists():
         return
-    # Every line that `Log` writes begins like `expected`, even a partly written one.
-    start = path.read_bytes()[:64].partition(b"\n")[0].rstrip(b"\0").decode(errors="replace")
-    expected = '{"step": 0, "time": '
-    # Replace the step by 0. A torn first line may be shorter than `expected`.
-    start_with_step_0 = re.sub(r"\d+", "0", start, count=1)
-    if not (start_with_step_0.startswith(expected) or expected.startswith(start_with_step_0)):
+    if not _is_own_log(path):
         raise ValueError(f"{path}: is the log of another program; choose another folder.")
     kept = [line for line in _read_complete_lines(path) if json.loads(line)["step"] <= step]
     whole_file.write_text(path, "".join(line + "\n" for line in kept))
+
+
+def _is_own_log(path: Path) -> bool:
+    """Whether a file begins as the lines of `Log` do, such as ``{"step": 10, "time": ``."""
+    expected = '{"step": 0, "time": '
+    first_bytes = path.read_bytes()[:64]
+    first_line = first_bytes.partition(b"\n")[0]
+    start = first_line.rstrip(b"\0").decode(errors="replace")  # A crash may leave NUL bytes.
+    start_with_step_0 = re.sub(r"\d+", "0", start, count=1)
+    # A torn first line may be shorter than `expected`.
+    return start_with_step_0.startswith(expected) or expected.startswith(start_with_step_0)
 
 
 def _read_complete_lines(path: Path) -> Iterator[str]:

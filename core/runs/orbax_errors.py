@@ -29,7 +29,8 @@ def as_one_error(path: Path) -> Iterator[None]:
     except Exception as error:
         for thread in set(threading.enumerate()) - earlier_threads:
             if type(thread).__module__.startswith("orbax."):
-                threading.Thread.join(thread, _PATIENCE_SECONDS)  # its own `join` raises again
+                # The `join` of orbax's subclass would raise the thread's error once more.
+                threading.Thread.join(thread, _PATIENCE_SECONDS)
         # Prefer the system's own error, such as a full disk, if orbax's message mentions one.
         raise whole_file.as_system_error(error, path) or OSError(
             f"{path}: the checkpoint cannot be written and read back ({reason(error)}); earlier "

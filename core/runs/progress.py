@@ -127,15 +127,18 @@ class Display:
             self._console.out(texts.visible(line), highlight=False)
 
     def _rate(self, step: int) -> float | None:
-        """Steps per second since the last mark; None where there were none."""
-        (marked_step, marked_time), compiling = self._mark, self._compiling
-        self._start_interval(step)
-        if step == marked_step:
+        """Ends the current interval; returns its steps per second, or None if it had no steps."""
+        start_step, start_time = self._mark
+        compile_seconds = self._compiling
+        self._start_interval(step)  # moves the mark to the present
+        if step == start_step:
             return None
-        seconds = self._mark[1] - marked_time
-        # Steps that were started before go on while the next function is compiled. So compilation
-        # time is subtracted only down to a tenth of the interval.
-        return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
+        _, end_time = self._mark
+        seconds = end_time - start_time
+        # Compilation does not count as training time. But steps that were queued before it run
+        # meanwhile, so at least a tenth of the interval counts.
+        training_seconds = max(seconds - compile_seconds, seconds / 10, 1e-9)
+        return (step - start_step) / training_seconds
 
     def _start_interval(self, step: int) -> None:
         """Starts a new interval for measuring speed, compilation time and data waits."""
@@ -222,21 +225,29 @@ class Amount:
             self._console.out(texts.visible(line + self._describe_time_left()), highlight=False)
 
     def _is_line_due(self) -> bool:
-        """Whether another 1 / `lines` of the total is done, or `patience` seconds have passed."""
+        """Whether a log, which has no live bar, should get the next progress line.
+
+        With 20 lines in all, one is due after each further 5% of the work, and also whenever
+        `patience` seconds have passed without one.
+        """
         if not self._total:  # There is no work, and so no share of it.
             return False
-        is_next_part_done = self._done * self._num_log_lines >= (self._lines + 1) * self._total
+        next_part = self._lines + 1
+        # This is done / total >= next_part / num_log_lines, without rounding in a division.
+        is_next_part_done = self._done * self._num_log_lines >= next_part * self._total
         return is_next_part_done or time.monotonic() - self._last_line_time >= self._patience
 
     def _describe_time_left(self) -> str:
         """Describes the time that the rest takes at the pace so far; empty if that is unknown."""
         assert self._mark is not None
-        marked, marked_time = self._mark
-        has_pace = self._lines > 0  # within the first share of the work, compiling hides it
-        if not (self._shows_time_left and has_pace and marked < self._done < self._total):
+        first_done, first_time = self._mark  # at the first report
+        has_pace = self._lines > 0  # In the first part of the work, compilation distorts it.
+        is_under_way = first_done < self._done < self._total
+        if not (self._shows_time_left and has_pace and is_under_way):
             return ""
-        pace = (time.monotonic() - marked_time) / (self._done - marked)  # seconds per unit
-        return f"  {datetime.timedelta(seconds=round(pace * (self._total - self._done)))} left"
+        seconds_per_unit = (time.monotonic() - first_time) / (self._done - first_done)
+        seconds_left = round(seconds_per_unit * (self._total - self._done))
+        return f"  {datetime.timedelta(seconds=seconds_left)} left"
 
 
 def _can_draw(console: Any) -> bool:

@@ -19,27 +19,37 @@ def find_old(
 ) -> Iterator[tuple[int, str | None]]:
     """Yields each step beyond the newest `keep`, with a reason to keep it or None.
 
-    The reason is the name of an array that is healthier there than in all newer checkpoints.
+    The reason is the name of an array that is healthier there than in all newer checkpoints. If
+    "w" is finite at the steps 10 and 20, and has NaN at 30 and 40, then ``keep=2`` yields
+    (20, "w") and (10, None): step 20 is the last one from which "w" can be recovered.
 
     Args:
         manifests: the manifest of each checkpoint by step; None for a damaged one.
         keep: the number of newest checkpoints to keep.
     """
     provisional = _list_provisional(manifests)
-    newer_problems: _Problems | None = None  # the problems of every newer checkpoint
-    for position, step in enumerate(sorted(manifests, reverse=True)):
-        found = manifests[step]
-        # A damaged checkpoint counts as no better than the newer ones.
-        problems = newer_problems if found is None else _list_problems(found)
-        # The problems that all newer checkpoints have, and this one has not: a reason to keep it.
-        newer_only_problems = (newer_problems or set()) - (problems or set())
+    # The (array name, severity) pairs that all newer checkpoints share; None before the first
+    # readable one.
+    shared_problems: _Problems | None = None
+    for num_newer, step in enumerate(sorted(manifests, reverse=True)):
+        manifest = manifests[step]
+        avoided_problems: _Problems = set()  # the shared ones that this checkpoint does not have
+        if manifest is not None:  # A damaged checkpoint is no better than the newer ones.
+            problems = _list_problems(manifest)
+            if shared_problems is None:
+                shared_problems = problems
+            avoided_problems = shared_problems - problems
+            shared_problems &= problems
+
         # Provisional checkpoints, saved after an exception, do not make a regular one older.
-        age = position if step in provisional else position - len(provisional)
-        if age >= keep:
-            yield step, min(newer_only_problems)[0] if newer_only_problems else None
-        newer_problems = (
-            problems if newer_problems is None else newer_problems - newer_only_problems
-        )
+        age = num_newer if step in provisional else num_newer - len(provisional)
+        if age < keep:
+            continue
+        if avoided_problems:
+            array_name, _ = min(avoided_problems)
+            yield step, array_name
+        else:
+            yield step, None
 
 
 def _list_provisional(manifests: Mapping[int, Manifest | None]) -> list[int]:

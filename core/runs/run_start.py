@@ -42,7 +42,9 @@ def check(folder: Path, kept: Start, given: Start, result: Start) -> None:
 
 
 def _agree(stored: list[float], current: list[float]) -> bool:
-    return len(stored) == len(current) and np.allclose(stored, current, 1e-3, 1e-6, equal_nan=True)
+    if len(stored) != len(current):
+        return False
+    return np.allclose(stored, current, rtol=1e-3, atol=1e-6, equal_nan=True)
 
 
 def _sample(tree: Any) -> list[float]:

@@ -61,8 +61,9 @@ class Watchdog:
             waited = time.monotonic() - started
             if waited > timeout and self._may_exit:
                 self._end_process(timeout)
+            first_report_seconds = min(_REPORT_SECONDS, timeout / 2)
             # Each further report needs twice the wait, so that a run of slow steps gets only a few.
-            if waited > max(min(_REPORT_SECONDS, timeout / 2), 2 * longest_reported):
+            if waited > max(first_report_seconds, 2 * longest_reported):
                 longest_reported = waited
                 limit = f"; the timeout is {timeout:g} s" if self._may_exit else ""
                 show(

@@ -33,8 +33,9 @@ def periodic(measure: Diagnostics, every: int, axis_name: str = "learner") -> Di
     def diagnostics(state, batch, key, gradients):
         # Under `jax.vmap`, a per-replica step would make the branch below run in every step.
         state = state._replace(step=collectives.share_step(state.step, axis_name))
-        arguments = state, batch, key, gradients
-        return measure_if((state.step + 1) % every == 0 if every > 1 else True, measure, *arguments)
+        # A Python True lets `measure_if` leave out the branch.
+        is_due = (state.step + 1) % every == 0 if every > 1 else True
+        return measure_if(is_due, measure, state, batch, key, gradients)
 
     return diagnostics
 

@@ -28,7 +28,11 @@ class Share:
 
     @classmethod
     def of(cls, sharding: jax.NamedSharding | None) -> "Share":
-        """Returns the shards that this process's devices hold."""
+        """Returns the shards that this process's devices hold.
+
+        If a batch is sharded over 4 devices, and this process has the last two, the result is
+        ``Share(num_shards=4, shards=(2, 3))``.
+        """
         if sharding is None:
             return cls()
         if not isinstance(sharding, jax.NamedSharding) or any(sharding.spec[1:]):
@@ -46,9 +50,10 @@ class Share:
         first_axis = sharding.update(spec=jax.P(*sharding.spec[:1]))
         (shard_length,) = first_axis.shard_shape((length,))
         indices = first_axis.addressable_devices_indices_map((length,)).values()
-        # Each index is a tuple with one slice of the dummy axis, whose start tells the shard.
-        shards = {(index[0].start or 0) // shard_length for index in indices if index}
-        return cls(length // shard_length, tuple(sorted(shards)))
+        # Each index is a tuple of one slice, whose start is None if the axis is not divided.
+        starts = [index[0].start or 0 for index in indices if index]
+        shards = {start // shard_length for start in starts}
+        return cls(num_shards=length // shard_length, shards=tuple(sorted(shards)))
 
     def select_rows(self, num_rows: int) -> np.ndarray:
         """Returns the ascending positions of this share's rows in a batch of `num_rows`."""
@@ -57,7 +62,8 @@ class Share:
                 f"`sharding` has {self.num_shards} shards, which must divide the rows of a batch, "
                 f"got {num_rows}; change `batch_size`."
             )
-        return np.arange(num_rows).reshape(self.num_shards, -1)[list(self.shards)].ravel()
+        rows_by_shard = np.arange(num_rows).reshape(self.num_shards, -1)
+        return rows_by_shard[list(self.shards)].ravel()
 
 
 @contextlib.contextmanager

@@ -106,16 +106,22 @@ class Loader(ReadAhead):
         return functools.partial(_load_share, self._load, share)
 
     def _arrange(self, rows: np.ndarray) -> Any:
-        """Adds the device axis to this process's rows; with a sharding, returns a global array."""
-        # The batch has `num_shards` equal shards, of which `rows` holds `num_local`.
-        num_shards, num_local = self._share.num_shards, len(self._share.shards)
+        """Adds the device axis to this process's rows; with a sharding, returns a global array.
+
+        With ``num_devices=4``, a process that holds one of two shards turns its rows [16, ...] into
+        [2, 8, ...], which is its part of the global array [4, 8, ...].
+        """
+        num_shards = self._share.num_shards
+        num_local_shards = len(self._share.shards)
         if self._num_devices is not None:
-            local_devices = self._num_devices // num_shards * num_local
+            devices_per_shard = self._num_devices // num_shards
+            local_devices = devices_per_shard * num_local_shards
             rows = rows.reshape(local_devices, len(rows) // local_devices, *rows.shape[1:])
         if self.sharding is None:
             return rows
-        shape = len(rows) // num_local * num_shards, *rows.shape[1:]  # of the global batch
-        return jax.make_array_from_process_local_data(self.sharding, rows, shape)
+        shard_length = len(rows) // num_local_shards
+        global_shape = shard_length * num_shards, *rows.shape[1:]
+        return jax.make_array_from_process_local_data(self.sharding, rows, global_shape)
 
     def _count_unsharded_batch(self) -> None:
         """Counts unsharded batches; logs a hint if several processes seem to train on them.

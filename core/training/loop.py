@@ -162,20 +162,13 @@ def fit[State](
     # Before the first batch, only `check_start` requires a position; without one, batches are
     # skipped from the beginning.
     known_position = _position(batches) if start or check_start else None
-
-    json.dumps(known_position)  # raises now, rather than at the first checkpoint
+    json.dumps(known_position)  # A position that is no JSON fails here, not at the first save.
     saved_step = start  # of the newest checkpoint in this run's history
 
     def save_checkpoint():
         """Saves the state with the loop's metadata and each process's data position."""
         nonlocal saved_step
-        position = known_position
-        if position is not None and position_step < memory.step:
-            # The position is of an earlier step, so a restart must skip the batches since then.
-            position = {"after": position, "skip": memory.step - position_step}
-        positions = processes.collect(position)
-        if any(other != positions[0] for other in positions):  # `_resume` gives each its own.
-            position = {"of_processes": positions}
+        position = _collect_positions(known_position, num_since=memory.step - position_step)
         saved = dataclasses.replace(memory, window=window.values, data=position)
         metadata = dataclasses.asdict(saved)
         checkpoint.save(
@@ -200,9 +193,8 @@ def fit[State](
             is_final = memory.step == num_steps or signal > 0
             if isinstance(error, OSError) and not is_final:
                 failures.note(memory.step, error)
-            if processes.largest(
-                isinstance(error, InUseError) or is_final or failures.are_lasting()
-            ):
+            must_stop = isinstance(error, InUseError) or is_final or failures.are_lasting()
+            if processes.largest(must_stop):
                 raise
             return False
         failures.clear()
@@ -215,11 +207,17 @@ def fit[State](
             save_finished_steps(is_read=True)
 
     def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
-        """Validates, logs the metrics and saves a new best state; on failure, saves the run."""
+        """Validates the state, logs the metrics, and saves the state in "best" if it is better.
+
+        If `validate` fails in any process, all save a checkpoint if they can, so that no training
+        step is lost, and then raise.
+        """
+        number = memory.step
         # A checkpoint that is saved while this flag is set repeats the validation when it resumes.
-        number, memory.is_validation_due = memory.step, True
-        watchdog.pause()
+        memory.is_validation_due = True
+        watchdog.pause()  # A validation may take longer than `patience`.
         try:
+            # A preempted job is killed before a long validation ends, so a thread saves meanwhile.
             with preemption.SaveWhenSignaled(lambda: bool(stop.received), save_during_validation):
                 measured = {name: float(value) for name, value in validate(state).items()}
         except BaseException as error:
@@ -231,7 +229,8 @@ def fit[State](
                 error.add_note(_describe_newest(folder))
             raise
         watchdog.reset()
-        if _agree_on_validation(state, number, has_failed=False):
+        has_failed_elsewhere = _agree_on_validation(state, number, has_failed=False)
+        if has_failed_elsewhere:
             save_finished_steps()
             raise RuntimeError(f"`validate` has failed in another process; step {number} is saved.")
         memory.is_validation_due = False
@@ -240,21 +239,23 @@ def fit[State](
         display.report_validation(number, measured)
         if best_metric is None or not _improves(memory, measured, best_metric, best_mode):
             return
-        # Before a crash, the run may have stored a later step, which it has yet to reach again.
-        best = folder / "best"
-        if try_saving(
-            lambda: checkpoint.save(best, number, state, measured, keep=1, keeps_later=False)
-        ):
+
+        def save_best() -> None:
+            # Before a crash, the run may have stored a later step as its best, which must go.
+            checkpoint.save(folder / "best", number, state, measured, keep=1, keeps_later=False)
+
+        if try_saving(save_best):
             memory.best = measured[best_metric]
 
     def save_finished_steps(is_read: bool = False) -> None:
         """Checks the unlogged steps for divergence, records the data position, and saves.
 
-        `is_read` says that `state` is already the result of `read`, and so no placeholder.
+        An asynchronous step returns only a placeholder for its state, and the argument `read` of
+        `fit` fetches the real one. `is_read` says that this has been done already.
         """
         nonlocal state, known_position, position_step
         _watch(memory, window.drain(), max_skipped, schedule, folder)
-        if not is_read:  # see `read` of `fit`
+        if not is_read:
             state = read(state)
         known_position, position_step = _position(batches), memory.step
         save_checkpoint()
@@ -356,11 +357,15 @@ class _Memory:
     data: Any = None  # Position of the data iterator.
     origin: Any = None  # The first position of the data iterator.
     start: dict[str, list[float]] | None = None  # See `run_start`.
-    is_validation_due: bool = False  # Whether the validation of this step has failed.
+    is_validation_due: bool = False  # Whether this step's validation has begun, but not ended.
 
 
 def _agree_on_validation(state: Any, step: int, has_failed: bool) -> bool:
-    """Returns whether all processes must save now, because a validation has failed in any."""
+    """Exchanges the outcome of a validation; returns whether all processes must save and stop.
+
+    `has_failed` says whether `validate` has raised in this process. The result is True if it has
+    raised in any, and all can still save: each has answered, and has its `state`.
+    """
     # A state whose arrays were donated to a jitted function cannot be saved.
     is_intact = not any(x.is_deleted() for x in jax.tree.leaves(state) if isinstance(x, jax.Array))
     # After an exception, the others may never come: they may wait for this one in a collective.
@@ -368,10 +373,10 @@ def _agree_on_validation(state: Any, step: int, has_failed: bool) -> bool:
     reports = processes.exchange(
         f"validation/{next(_VALIDATIONS)}", [has_failed, is_intact], seconds
     )
-    if reports is None and not has_failed:  # None: some process has not come, or has given up.
+    if reports is None:  # Some process has not come, or has given up.
+        if has_failed:
+            return False  # The caller raises this process's own error.
         raise RuntimeError(f"`validate` has failed in another process, after step {step}.")
-    if reports is None:
-        return False
     failures, intact = zip(*reports, strict=True)
     return any(failures) and all(intact)
 
@@ -413,8 +418,9 @@ def _resume[State](
     call, unless that is None.
     """
     restored = checkpoint.restore(folder / "checkpoints", state)
-    # Each process reports the step that it has restored, or None.
-    if len(resumed := set(processes.collect(restored and restored[0]))) > 1:
+    restored_step = None if restored is None else restored[0]
+    resumed = set(processes.collect(restored_step))
+    if len(resumed) > 1:
         raise ValueError(
             f"`run_folder` must have the same intact checkpoint on all hosts, but they would "
             f"resume from the steps {sorted(step or 0 for step in resumed)} of {folder}; copy the "
@@ -425,39 +431,81 @@ def _resume[State](
         return jax.tree.map(jnp.copy, state), _Memory()
     _, state, metadata = restored
     memory = _Memory(**metadata)
-    # A finished run is returned as it is, so it must have begun as this call would.
-    if memory.step >= num_steps and fingerprint is not None:
-        if memory.step > num_steps:
-            raise ValueError(
-                f"`num_steps` must be at least the {memory.step} steps of the run in {folder}, got "
-                f"{num_steps}; choose another `run_folder`."
-            )
-        if memory.origin is not None and hasattr(batches, "set_state"):
-            # Go back to the run's first data position, to compare the first batch too.
-            batches.set_state(_decode_position(memory.origin))
-            fingerprint |= _describe_batch(_next(batches, 1, num_steps))
-        run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
-    elif fingerprint is not None:  # an unfinished run adopts the fingerprint of the latest call
-        memory.start = (memory.start or {}) | fingerprint
-    # `memory.data` is the iterator's position; processes whose positions differed stored one each.
+    if fingerprint is not None:
+        if memory.step >= num_steps:
+            _check_finished_run(folder, state, batches, num_steps, memory, fingerprint)
+        else:  # An unfinished run adopts the fingerprint of the latest call.
+            memory.start = (memory.start or {}) | fingerprint
+    _seek_batches(batches, memory, folder)
+    return state, memory
+
+
+def _check_finished_run(
+    folder: Path,
+    state: Any,
+    batches: Any,
+    num_steps: int,
+    memory: _Memory,
+    fingerprint: run_start.Start,
+) -> None:
+    """Raises unless the finished run in `folder` is the one that this call of `fit` asks for.
+
+    `fit` returns its final `state` without training, which is right only for the same number of
+    steps and the same start. `memory` is the stored run's, and `fingerprint` is this call's.
+    """
+    if memory.step > num_steps:
+        raise ValueError(
+            f"`num_steps` must be at least the {memory.step} steps of the run in {folder}, got "
+            f"{num_steps}; choose another `run_folder`."
+        )
+    if memory.origin is not None and hasattr(batches, "set_state"):
+        # Go back to the run's first data position, to compare the first batch too.
+        batches.set_state(_decode_position(memory.origin))
+        fingerprint |= _describe_batch(_next(batches, 1, num_steps))
+    result = run_start.describe(state=state)
+    run_start.check(folder, kept=memory.start or {}, given=fingerprint, result=result)
+
+
+def _collect_positions(position: Any, num_since: int) -> Any:
+    """Returns the data position to store in a checkpoint; all processes must call it.
+
+    `position` is this process's last recorded one, or None for a plain iterator, and `num_since`
+    counts the steps since it was recorded. After 3 such steps, the result is
+    ``{"after": position, "skip": 3}``. If the processes' results differ, they are all stored, as
+    ``{"of_processes": [...]}``. `_seek_batches` reads these forms.
+    """
+    if position is not None and num_since > 0:
+        position = {"after": position, "skip": num_since}
+    positions = processes.collect(position)
+    if any(other != positions[0] for other in positions):
+        return {"of_processes": positions}
+    return position
+
+
+def _seek_batches(batches: Any, memory: _Memory, folder: Path) -> None:
+    """Moves the data iterator to the first batch after the restored step.
+
+    ``memory.data`` is what `_collect_positions` has stored: None for a plain iterator, a position,
+    ``{"after": position, "skip": n}`` for one that is n batches behind, as after a data loader's
+    failure, or ``{"of_processes": [...]}`` with one of these for each process.
+    """
     if memory.data is not None and "of_processes" in memory.data:
         memory.data = checkpoint.select_own(
             memory.data["of_processes"], "the data position", folder
         )
-    if memory.data is not None:
+    if memory.data is None:  # A plain iterator starts over, so it is behind by all finished steps.
+        num_behind = memory.step
+    else:
         if not hasattr(batches, "set_state"):
             raise ValueError(
                 f"`batches` must have `set_state`, as they had when the run in {folder} began, got "
                 f"{type(batches).__name__}; give the iterator of a grain dataset."
             )
-        # After a data loader failure, a checkpoint has an earlier position and batches to skip.
-        batches.set_state(_decode_position(memory.data.get("after", memory.data)))
-        for number in range(memory.step - memory.data.get("skip", 0), memory.step):
-            _next(batches, number + 1, memory.step)
-    else:  # A plain iterator has no position, so the batches of finished steps are skipped.
-        for number in range(memory.step):
-            _next(batches, number + 1, memory.step)
-    return state, memory
+        position = memory.data.get("after", memory.data)
+        batches.set_state(_decode_position(position))
+        num_behind = memory.data.get("skip", 0)
+    for num_read in range(memory.step - num_behind, memory.step):
+        _next(batches, num_read + 1, memory.step)
 
 
 def _describe_batch(batch: Any) -> run_start.Start:

@@ -54,12 +54,16 @@ class Signals(interruption.Interruption):
         self._has_old_notice = _has_notice()  # JAX never withdraws it.
 
     def poll(self) -> signal.Signals | None:
-        """Returns the signal to stop for, in the same call of all processes."""
+        """Returns the signal to stop for, or None; call it once a step, in every process.
+
+        It does not wait for the others. JAX's preemption service makes all processes return a
+        signal in the same call, so that they stop at the same step.
+        """
         if self.received and not processes.are_several():
             return self.received
         self._announce()
         if _POLLS.should_stop():
-            return self.received or signal.SIGTERM
+            return self.received or signal.SIGTERM  # Another process may have received it.
         return None
 
     def find(self) -> signal.Signals | None:
@@ -67,9 +71,16 @@ class Signals(interruption.Interruption):
         return (self.received or signal.SIGTERM) if self.has_come() else None
 
     def agree(self) -> signal.Signals | None:
-        """Returns the signal to stop for, in all processes; unlike `poll`, it waits for them."""
-        number = processes.largest(self.poll() or self.find() or 0)
-        return (self.received or signal.Signals(number)) if number else None
+        """Returns the signal to stop for, or None; all processes call it, and wait for each other.
+
+        If any process knows of a signal, each returns the one that it has received itself, or else
+        that of another process.
+        """
+        known_signal = self.poll() or self.find()
+        signal_number = processes.largest(known_signal or 0)  # the maximum over all processes
+        if not signal_number:
+            return None
+        return self.received or signal.Signals(signal_number)
 
     def has_come(self) -> bool:
         """Returns whether any process has received a signal; any thread may ask at any time."""
@@ -77,9 +88,13 @@ class Signals(interruption.Interruption):
         return bool(self.received) or (not self._has_old_notice and _has_notice())
 
     def _announce(self) -> None:
+        """Passes a Ctrl-C on to the other processes, once.
+
+        JAX's preemption service broadcasts only SIGTERM, so this process sends itself one.
+        """
         if self.received and processes.are_several() and not self._has_announced:
             self._has_announced = True
-            os.kill(os.getpid(), signal.SIGTERM)  # JAX tells all processes of only this signal.
+            os.kill(os.getpid(), signal.SIGTERM)
 
 
 class SaveWhenSignaled:
@@ -106,6 +121,8 @@ class SaveWhenSignaled:
         self._thread.join()
 
     def _watch(self) -> None:
+        """Waits for a signal, and then calls `save` periodically, until the context exits."""
+        # `wait` sleeps, and returns True as soon as the context has exited.
         while not self._left.wait(_POLL_SECONDS) and not self._has_signal():
             pass
         while not self._left.wait(_PATIENCE_SECONDS):
@@ -117,6 +134,7 @@ class SaveWhenSignaled:
 
 
 def _has_notice() -> bool:
+    """Whether JAX's coordinator has recorded a SIGTERM to any process of this job."""
     if not jax.distributed.is_initialized():
         return False
     try:

@@ -141,7 +141,12 @@ class ReadAhead(grain.DatasetIterator):
         return iter(self._remaining_batches(self._read, min(self._num_readers, _MOST_THREADS)))
 
     def _start_processes(self) -> Iterator[Any]:
-        """Starts grain's worker processes, waits until all are running, and returns the batches."""
+        """Starts grain's worker processes, waits until all are running, and returns the batches.
+
+        The wait keeps three temporary arrangements in place until every worker has started: the
+        file from which it loads the reading function, the hidden main script, which it must not
+        run, and the blocked signals, so that Ctrl-C stops only the parent.
+        """
         # Starting the resource tracker unblocks signals, so it must precede `shield_children`.
         resource_tracker.ensure_running()
         with (
@@ -156,10 +161,10 @@ class ReadAhead(grain.DatasetIterator):
             with interruption.shield_children():  # The workers start with SIGINT, SIGTERM blocked.
                 stream = iter(batches)
                 on_failure.callback(stream.close)
-                # grain starts its processes in the background; each has once it has given a batch.
-                first = list(itertools.islice(stream, self.num_processes))
-            on_failure.pop_all()
-        return _chain_and_close(first, stream)
+                # Workers deliver in turn, so after one batch for each, all of them have started.
+                first_batches = list(itertools.islice(stream, self.num_processes))
+            on_failure.pop_all()  # The start has succeeded, so the stream stays open.
+        return _chain_and_close(first_batches, stream)
 
     def _recover(self, error: Exception) -> None:
         """Stops the processes after an error, and chooses the workers that retry the batch."""
@@ -211,14 +216,19 @@ def _chain_and_close(first: list[Any], stream: Any) -> Iterator[Any]:
 
 
 def _max_processes(batch_bytes: int, copy_bytes: float) -> int:
-    """Counts the processes that fit into half of the memory, and of the shared memory."""
+    """Counts the worker processes that fit into half of the memory, and of the shared memory.
+
+    `batch_bytes` is the size of a batch, and `copy_bytes` that of the pickled loading function, of
+    which each process gets a copy.
+    """
     if not os.path.isdir("/dev/shm"):  # through which batches travel; a container may have little
         return 0
-    bytes_per_reader = max(1, _BATCHES_OF_READER * batch_bytes)
+    prefetched_bytes = max(1, _BATCHES_OF_READER * batch_bytes)  # of each process
     # Python's objects take about twice the bytes of their pickle.
-    in_memory = resources.count_memory() / (bytes_per_reader + max(_PROCESS_BYTES, 2 * copy_bytes))
-    in_shared_memory = shutil.disk_usage("/dev/shm").free / bytes_per_reader
-    return int(min(in_memory, in_shared_memory)) // 2
+    fixed_bytes = max(_PROCESS_BYTES, 2 * copy_bytes)
+    fit_in_memory = resources.count_memory() / (prefetched_bytes + fixed_bytes)
+    fit_in_shared_memory = shutil.disk_usage("/dev/shm").free / prefetched_bytes
+    return int(min(fit_in_memory, fit_in_shared_memory)) // 2
 
 
 def _pickled_bytes(load: Callable[[int], Any]) -> float:

@@ -54,18 +54,25 @@ class RowReader:
     def _read_while_fast[Row, Result](
         self, read: Callable[[Row], Result], rows: Sequence[Row]
     ) -> list[Result]:
-        """Reads rows in this thread, and stops early if the storage proves slow."""
+        """Reads rows in this thread, and stops early if the storage proves slow.
+
+        A row is slow if much of its wall time is not CPU time, and so was spent waiting. Returns
+        the results of the rows read so far.
+        """
         results = []
-        clock, cpu_clock = time.perf_counter(), time.thread_time()
+        last_time, last_cpu_time = time.perf_counter(), time.thread_time()
         for row in rows:
             results.append(read(row))
-            start, clock = clock, time.perf_counter()
-            if clock - start < _SLOW_SECONDS:  # The CPU's clock is a system call; spare it.
+            now = time.perf_counter()
+            wall_seconds = now - last_time
+            last_time = now
+            if wall_seconds < _SLOW_SECONDS:  # Fast anyway; this saves the CPU clock's system call.
                 self._consecutive_slow_rows = 0
                 continue
-            cpu_start, cpu_clock = cpu_clock, time.thread_time()
-            cpu_seconds = cpu_clock - cpu_start  # also for any fast rows since the last slow one
-            io_seconds = clock - start - cpu_seconds  # time spent waiting rather than computing
+            cpu_now = time.thread_time()
+            cpu_seconds = cpu_now - last_cpu_time  # includes any fast rows since the last reading
+            last_cpu_time = cpu_now
+            io_seconds = wall_seconds - cpu_seconds
             is_slow = io_seconds > max(_SLOW_SECONDS, _SLOW_CPU_FRACTION * cpu_seconds)
             self._consecutive_slow_rows = self._consecutive_slow_rows + 1 if is_slow else 0
             # After enough slow rows in succession, threads read the rest, and the next batches too.

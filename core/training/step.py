@@ -249,9 +249,8 @@ def train_step(
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)
         # `gradient_params` gives the current parameters, or those of a delayed optimizer.
-        (value, details), gradients = gradient(
-            gossip.gradient_params(state.opt_state, state.params), batch, key
-        )
+        params = gossip.gradient_params(state.opt_state, state.params)
+        (value, details), gradients = gradient(params, batch, key)
         statistics = state.statistics
         if statistics_decay is not None:
             details, batch_statistics = details
@@ -262,7 +261,8 @@ def train_step(
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
         if global_axis is not None:  # A step counts as finite only if it is so on all replicas.
             finite = jax.lax.pmin(finite.astype(jnp.int32), global_axis) == 1
-        # `MultiSteps` may skip a bad microbatch, which no replica may do alone.
+        # Zero a bad gradient if the step cannot be undone later. Do so too for `optax.MultiSteps`,
+        # which might otherwise skip it on one replica, and leave the others waiting.
         if not can_skip or trees.find(state.opt_state, optax.MultiStepsState):
             gradients = jax.tree.map(lambda x: jnp.where(finite, x, 0), gradients)
         measured = {}
@@ -283,8 +283,10 @@ def train_step(
                 gradients, state.opt_state, state.params, **update_options
             )
         params = optax.apply_updates(state.params, updates)
-        # `if_finite(new, old)` takes the new pytree after a finite step, and else keeps the old.
-        if_finite = functools.partial(jax.tree.map, functools.partial(jnp.where, finite))
+
+        def if_finite(new: Any, old: Any) -> Any:
+            return jax.tree.map(functools.partial(jnp.where, finite), new, old)
+
         statistics = if_finite(statistics, state.statistics)
         if can_skip:
             params, opt_state = if_finite((params, opt_state), (state.params, state.opt_state))
@@ -348,13 +350,19 @@ def staged(
 def _weighted(
     loss: Loss, weight: Callable[[Any], Any], batch: Any, num_parts: int, axis_name: str | None
 ) -> Loss:
-    """Scales each microbatch's loss by its weight, relative to the mean over all replicas."""
+    """Returns a loss that is scaled by its microbatch's weight, divided by the mean weight.
+
+    The plain mean over microbatches and replicas is then the weighted mean. If two replicas have
+    30 and 10 tokens, their losses are scaled by 1.5 and 0.5, so that all tokens count equally.
+    """
     mean_weight = trees.widen(weight(batch)) / num_parts
     mean_weight = mean_weight if axis_name is None else jax.lax.pmean(mean_weight, axis_name)
 
     def weighted(params: Any, microbatch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
         value, details = loss(params, microbatch, key)
-        return value * (weight(microbatch) / jnp.where(mean_weight > 0, mean_weight, 1)), details
+        # The mean is 0 if no replica has a valid example.
+        relative_weight = weight(microbatch) / jnp.where(mean_weight > 0, mean_weight, 1)
+        return value * relative_weight, details
 
     return weighted
 
@@ -384,20 +392,26 @@ def _keeps_replicas_equal(opt_state: Any) -> bool:
     state_types = set(map(type, states))
     if gossip.MixState in state_types:  # gossip, which only draws the replicas together
         return False
-    if state_types & {
-        gossip.MeanState,
-        ErrorFeedbackState,
-    }:  # `all_reduce`, or a gradient compressor
+    # These are the states of `all_reduce` and of a gradient compressor, which both average.
+    if gossip.MeanState in state_types or ErrorFeedbackState in state_types:
         return True
-    partitions: list[Any] = [
-        x.inner_states.values() for x in states if isinstance(x, optax.PartitionState)
-    ]
-    return any(
-        all(_keeps_replicas_equal(group.inner_state) for group in groups) for groups in partitions
-    )
+    for state in states:
+        if isinstance(state, optax.PartitionState):
+            groups: Any = state.inner_states.values()
+            if all(_keeps_replicas_equal(group.inner_state) for group in groups):
+                return True
+    return False
 
 
 def _links(opt_state: Any) -> list[Any]:
-    """Lists the states of the transforms in nested optax chains; wrappers are not opened."""
-    is_chain = type(opt_state) is tuple
-    return [x for state in opt_state for x in _links(state)] if is_chain else [opt_state]
+    """Lists the states of the transforms in nested optax chains: (a, (b, c)) gives [a, b, c].
+
+    A chain's state is a plain tuple. All other states, also those of wrappers, are named tuples or
+    other objects, and are not opened.
+    """
+    if type(opt_state) is not tuple:
+        return [opt_state]
+    states = []
+    for inner_state in opt_state:
+        states += _links(inner_state)
+    return states

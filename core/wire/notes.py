@@ -88,41 +88,60 @@ def attach(array: jax.Array, fact: Fact) -> jax.Array:
 
 
 def read(jaxpr: Any) -> list[Fact]:
-    """Collects a jaxpr's facts without duplicates; byte counts are multiplied by scan lengths."""
+    """Collects the facts that `note` and `attach` have left in a jaxpr and in its nested jaxprs.
 
-    def walk(jaxpr: Any, times: int, attached: bool) -> Iterator[Fact]:
-        """Yields the attached or the free-standing facts of a jaxpr that runs `times` times."""
-        for equation in jaxpr.eqns:
-            name = equation.params.get("name")
-            is_wanted = isinstance(name, _Name) and name.is_attached == attached
-            for fact in name.facts if is_wanted else ():
+    Byte counts are multiplied by the lengths of enclosing scans: ``Gradients(100)`` in a scan of 3
+    iterations gives ``Gradients(300)``. Repeated facts are merged, see `_merge_facts`.
+    """
+    facts = list(_walk_facts(jaxpr, times=1, attached=False))
+    # An attached fact counts only if its array is used, so those are read after removing dead code.
+    if any(_walk_facts(jaxpr, times=1, attached=True)):
+        live_jaxpr, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
+        facts += _walk_facts(live_jaxpr, times=1, attached=True)
+    return _merge_facts(facts)
+
+
+def _walk_facts(jaxpr: Any, times: int, attached: bool) -> Iterator[Fact]:
+    """Yields the facts of a jaxpr and its nested jaxprs, with byte counts for all their runs.
+
+    Args:
+        jaxpr: its notes are `checkpoint_name` equations whose name is a `_Name`.
+        times: how often it runs, which is the product of the lengths of the enclosing scans.
+        attached: True yields only the facts of `attach`, and False only those of `note`.
+    """
+    for equation in jaxpr.eqns:
+        name = equation.params.get("name")
+        if isinstance(name, _Name) and name.is_attached == attached:
+            for fact in name.facts:
                 if isinstance(fact, Gradients | Miss):
                     fact = fact._replace(num_bytes=fact.num_bytes * times)
                 yield fact
-            for inner in jax.extend.core.jaxprs_in_params(equation.params):
-                scan_length = equation.params.get("length", 1)
-                inside = walk(inner, times * scan_length, attached)
-                # One exchange may be traced twice, but two may have arrays of one name and size.
-                is_exchange = equation.primitive.name == "shard_map"
-                yield from dict.fromkeys(inside) if is_exchange else inside
+        for inner_jaxpr in jax.extend.core.jaxprs_in_params(equation.params):
+            scan_length = equation.params.get("length", 1)
+            inner_facts = _walk_facts(inner_jaxpr, times * scan_length, attached)
+            if equation.primitive.name == "shard_map":
+                # Within one exchange, equal facts come from tracing the same code twice. In two
+                # exchanges, they may describe different arrays of one name and size.
+                yield from dict.fromkeys(inner_facts)
+            else:
+                yield from inner_facts
 
-    facts = list(walk(jaxpr, 1, attached=False))
-    # An attached fact counts only if its array is used, so those are read after removing dead code.
-    if any(walk(jaxpr, 1, attached=True)):
-        live_jaxpr, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
-        facts += walk(live_jaxpr, 1, attached=True)
-    # Each call of a step of `per_node` notes its gradients once, without names.
+
+def _merge_facts(facts: list[Fact]) -> list[Fact]:
+    """Sums the `Gradients` without names, keeps every `Miss`, and lists each other fact once.
+
+    Each call of a step notes its gradients once, without names, so two calls of 100 bytes give
+    ``Gradients(200)``. Each `Miss` stands for bytes that are sent, so equal ones all count.
+    """
     unnamed_gradients = [fact for fact in facts if isinstance(fact, Gradients) and not fact.names]
-    # Those are summed. Each `Miss` stands for bytes sent, so equal ones stay; others stay once.
-    others: list[Fact] = [
-        x for x in dict.fromkeys(facts) if x not in unnamed_gradients and not isinstance(x, Miss)
-    ]
-    others += [fact for fact in facts if isinstance(fact, Miss)]
-    return (
-        [Gradients(sum(fact.num_bytes for fact in unnamed_gradients)), *others]
-        if unnamed_gradients
-        else others
-    )
+    merged: list[Fact] = []
+    if unnamed_gradients:
+        merged.append(Gradients(sum(fact.num_bytes for fact in unnamed_gradients)))
+    for fact in dict.fromkeys(facts):  # without duplicates, in order
+        if fact not in unnamed_gradients and not isinstance(fact, Miss):
+            merged.append(fact)
+    merged += [fact for fact in facts if isinstance(fact, Miss)]
+    return merged
 
 
 @contextlib.contextmanager

@@ -61,7 +61,8 @@ def list_messages(
     def list_in_computation(name: str, counted: set[float]) -> list[Message]:
         """Lists the messages of an HLO computation, and of those that it calls.
 
-        `counted` are the step fractions of enclosing branches, which the caller applies itself.
+        `counted` has the fractions of steps in which the enclosing branches run, such as {0.1}
+        inside a branch that runs once in 10 steps. The callers apply those themselves.
         """
         messages, computation = [], program.computations[name]
         shapes = computation.shapes
@@ -71,7 +72,7 @@ def list_messages(
             elif instruction.kind == "conditional":
                 branches = (list_in_branch(branch, counted) for branch in instruction.called)
                 messages += max(branches, key=total_bytes)
-            # A loop with this mark runs at most once, see `in_place.only_if`.
+            # `in_place.only_if` writes a branch as a loop that runs at most once, and marks it so.
             elif instruction.kind == "while" and notes.is_branch(instruction.rest):
                 messages += list_in_branch(instruction.called[0], counted)
             elif instruction.kind == "while":
@@ -88,11 +89,14 @@ def list_messages(
         return [message for message in messages if message.sent and message.times]
 
     def list_in_branch(name: str, counted: set[float]) -> list[Message]:
-        """Lists a branch's messages, weighted by the fraction of steps that take the branch."""
+        """Lists a branch's messages, weighted by the fraction of steps that take the branch.
+
+        A branch that runs once in 5 steps of an enclosing one that runs once in 10 has both marks,
+        {0.2, 0.1}. `counted` then is {0.1}, which the caller applies, so the weight here is 0.2.
+        """
         # Compilers merge collectives and drop their names, so any operation may bear the mark.
         text = "".join(x.rest for x in program.computations[name].instructions)
         fractions = notes.find_shares(text)
-        # The marks of enclosing branches appear here too, and must not be applied twice.
         fraction = math.prod(fractions - counted)
         if fraction < 1 and not with_periodic:
             return []
@@ -124,8 +128,11 @@ def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
     if not instruction.called or instruction.kind in ("async-update", "async-done"):
         return False
     called = program.computations[instruction.called[0]]
-    # `chains` are the asynchronous collectives of which a fusion has a part, or the start.
-    return not called.chains() or bool(called.chains("Start"))
+    has_part_of_collective = bool(called.chains())
+    if not has_part_of_collective:
+        return True
+    starts_collective = bool(called.chains("Start"))
+    return starts_collective
 
 
 def count_trips(loop: hlo.Instruction) -> int:
@@ -147,13 +154,21 @@ def measure(collective: hlo.Instruction, shapes: dict[str, str], node_of: np.nda
         payload *= len(groups[0])  # M is the result of a gather
 
     def payloads_sent(group: list[int]) -> float:
-        """Counts the payloads that all nodes of a group send together."""
+        """Counts the payloads that all nodes of a group of devices send together.
+
+        These are the module's formulas, summed over the m nodes. An all-reduce over 8 devices in 2
+        nodes gives 2: each node sends one payload.
+        """
         _, devices_in_node = np.unique(node_of[group], return_counts=True)  # k for each of m nodes
         if kind.endswith("all-to-all"):
-            # The sum of k (g - k) / g over the nodes.
-            return float(devices_in_node @ (1 - devices_in_node / len(group)))
-        # m times (m - 1) / m, twice for an all-reduce; for a pair, 1 if it joins two nodes.
-        return (len(devices_in_node) - 1) * (2 if kind == "all-reduce" else 1)
+            # Each of a node's k devices sends the fraction (g - k) / g of its payload elsewhere.
+            fraction_leaving = 1 - devices_in_node / len(group)
+            return float(devices_in_node @ fraction_leaving)
+        num_nodes = len(devices_in_node)
+        if kind == "all-reduce":
+            return 2 * (num_nodes - 1)
+        # This also holds for a permute, whose groups are pairs: 1 if the pair joins two nodes.
+        return num_nodes - 1
 
     sent = payload * sum(map(payloads_sent, groups)) / len(np.unique(node_of))
     source = hlo.find(r'op_name="([^"]*)"', collective.rest) or ""

@@ -54,15 +54,21 @@ def split_tracks(
         channel: the only channel to return; None returns all.
         process: is applied to each track before it is split, and may merge its channels.
     """
-    channels, num_earlier = {}, 0
+    channels = {}
+    num_earlier = 0  # channels in the tracks before this one
     for track in tracks:
         num_channels, blocks = _count_channels(track)
         num_processed, blocks = _count_channels(process(blocks))
-        chosen = [
-            index for index in range(num_processed) if channel in (None, num_earlier + index + 1)
+        first_number = num_earlier + 1
+        columns = [
+            column
+            for column in range(num_processed)
+            if channel is None or first_number + column == channel
         ]
-        for index, track_blocks in zip(chosen, itertools.tee(blocks, len(chosen)), strict=True):
-            channels[num_earlier + index + 1] = _column(track_blocks, index)
+        # A track can be iterated only once, so each chosen channel gets a copy of the iterator.
+        copies = itertools.tee(blocks, len(columns))
+        for column, copy in zip(columns, copies, strict=True):
+            channels[first_number + column] = _column(copy, column)
         # Count the channels before merging, so that later tracks keep their numbers.
         num_earlier += num_channels
     if not channels:
@@ -151,8 +157,11 @@ def hear_the_same(samples: np.ndarray, sample_rate: int) -> bool:
 
 
 def _have_same_speech(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
-    """Implements `hear_the_same`; `seconds` has the channel comparison of each second."""
-    # A large swing means that each channel has its own talker.
+    """Whether all channels of ``[samples, channels]`` are copies, or microphones of one room.
+
+    `seconds` has the channels' comparison for each second. If the channels have talkers of their
+    own, their level difference swings with whoever speaks, which rules out either case.
+    """
     swing = _min_level_swing(seconds)
     if swing < _CALL_SWING and _are_copies(samples, sample_rate):
         return True
@@ -183,16 +192,17 @@ def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
 def _min_level_swing(seconds: Sequence[Comparison]) -> float:
     """Returns the range in dB of two channels' level difference over time, in the steadiest pair.
 
-    It is large if each channel has a talker of its own. Channels without sound are left out.
+    If the first channel is 20 dB louder while one person speaks, and 20 dB quieter while another
+    does, the range is 40 dB. For copies it is near 0. Channels without sound are left out.
     """
-    levels = 10 * np.log10(np.array([second.power for second in seconds]) + 1e-12)
-    has_sound = np.array([second.has_sound for second in seconds])
+    powers = np.array([comparison.power for comparison in seconds])  # [seconds, channels]
+    levels = 10 * np.log10(powers + 1e-12)
+    has_sound = np.array([comparison.has_sound for comparison in seconds])
+    active_channels = np.flatnonzero(has_sound.any(0))
     swings = []
-    for first, second in itertools.combinations(np.flatnonzero(has_sound.any(0)), 2):
-        # The level difference in each second in which either channel has sound.
-        level_difference = (levels[:, first] - levels[:, second])[
-            has_sound[:, [first, second]].any(1)
-        ]
+    for left, right in itertools.combinations(active_channels, 2):
+        either_has_sound = has_sound[:, [left, right]].any(1)  # [seconds]
+        level_difference = (levels[:, left] - levels[:, right])[either_has_sound]
         low, high = np.quantile(level_difference, _SWING_QUANTILES)
         swings.append(float(high - low))
     return min(swings, default=0.0)
@@ -201,19 +211,23 @@ def _min_level_swing(seconds: Sequence[Comparison]) -> float:
 def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
     """Whether the channels are microphones in one room, however reverberant it is."""
     best = microphones.find_best(seconds)  # the index of the clearest channel
-    others = np.arange(samples.shape[1]) != best
-    has_sound = np.array([second.has_sound for second in seconds]) & others  # [seconds, channels]
-    is_alike = np.array([second.is_alike[best] for second in seconds]) & has_sound
+    is_other = np.arange(samples.shape[1]) != best
+    # Both are [seconds, channels], and False for the best channel itself.
+    has_sound = np.array([second.has_sound for second in seconds]) & is_other
+    is_like_best = np.array([second.is_alike[best] for second in seconds]) & has_sound
     # In a room, the other channels mostly hear the same as the best one, whenever they have sound.
-    if is_alike.sum() <= _MIN_ALIKE_SHARE * has_sound.sum():
+    if is_like_best.sum() <= _MIN_ALIKE_SHARE * has_sound.sum():
         return False
-    if has_sound.any(0).sum() > 1:  # too many channels for a call
+    num_other_active = has_sound.any(0).sum()
+    if num_other_active > 1:  # A call has only two sides.
         return True
 
-    # A call in which only one side has spoken so far has a faint or late echo on the other.
-    other = int(has_sound.sum(0).argmax())
+    # Two alike channels may also be a call in which only one side has spoken so far. The other
+    # side then holds its echo, which is fainter or later than sound that has crossed a room.
+    other = int(has_sound.sum(0).argmax())  # the only other channel with sound
     powers = np.sum([second.power[[best, other]] for second in seconds], axis=0)
-    if powers.min() <= _ECHO_SHARE * powers.sum():
+    is_faint = powers.min() <= _ECHO_SHARE * powers.sum()
+    if is_faint:
         return False
     echoes = crosstalk.find_echoes(samples[:, [best, other]], sample_rate)
     return not echoes or echoes[0].delay <= _MAX_ROOM_DELAY_SECONDS * sample_rate
@@ -223,12 +237,14 @@ def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
     """Tells whether the other channels of ``[samples, channels]`` mostly copy the loudest one."""
     seconds = [second.samples for second in excerpts.regroup([samples], sample_rate, 0)]
     energies = np.array([sum_energies(second) for second in seconds])  # [seconds, channels]
-    main = int(energies.sum(0).argmax())
-    is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
-    other_energies = np.delete(energies, main, axis=1)
-    copied = (other_energies * np.delete(is_copy, main, axis=1)).sum()
-    # The second bound rules out faint copies, which are only an echo on the line of a call.
-    return copied > max(_MIN_COPIED_SHARE * other_energies.sum(), _ECHO_SHARE * energies.sum())
+    loudest = int(energies.sum(0).argmax())
+    is_copy = [_find_copies(second, loudest, sample_rate) for second in seconds]
+    other_energies = np.delete(energies, loudest, axis=1)  # [seconds, channels - 1]
+    is_other_copy = np.delete(is_copy, loudest, axis=1)
+    copied_energy = (other_energies * is_other_copy).sum()
+    most_of_others = _MIN_COPIED_SHARE * other_energies.sum()
+    echo_energy = _ECHO_SHARE * energies.sum()  # A fainter copy is an echo on the line of a call.
+    return copied_energy > max(most_of_others, echo_energy)
 
 
 def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:

@@ -51,10 +51,14 @@ def find_distinct(
 def _merge_copies(
     channels: dict[int, Iterator[np.ndarray]], sample_rate: int
 ) -> dict[int, Iterator[np.ndarray]]:
-    """Groups the channels that carry the same speech, and merges each group into one."""
+    """Groups the channels that carry the same speech, and merges each group into one.
+
+    Both dictionaries map channel numbers to blocks ``[samples]``. If channel 3 copies channel 1,
+    the keys 1, 2, 3 become 1, 2. The first minute decides.
+    """
     joined = channel_choice.join(channels.values(), sample_rate)
     beginning, blocks = channel_choice.peek(joined, sample_rate)
-    groups: list[list[int]] = []  # of indices
+    groups: list[list[int]] = []  # of columns of the joined blocks
     for index in range(len(channels)):
         for group in groups:
             if channel_choice.hear_the_same(beginning[:, [group[0], index]], sample_rate):
@@ -69,10 +73,12 @@ def _merge_copies(
             members = microphones.merge(members, sample_rate, first=0)
         return (block[:, 0] for block in members)
 
-    numbers, copies = list(channels), itertools.tee(blocks, len(groups))
-    return {
-        numbers[group[0]]: merge(group, copy) for group, copy in zip(groups, copies, strict=True)
-    }
+    channel_numbers = list(channels)
+    copies = itertools.tee(blocks, len(groups))  # Each group reads all blocks, at its own pace.
+    merged = {}
+    for group, copy in zip(groups, copies, strict=True):
+        merged[channel_numbers[group[0]]] = merge(group, copy)
+    return merged
 
 
 def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
@@ -90,7 +96,11 @@ def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.n
 
 
 def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
-    """Finds the stems among ``[samples, channels]``; returns the index of each one's mix."""
+    """Finds the stems among ``[samples, channels]``; returns the index of each one's mix.
+
+    If channel 0 is the sum of a microphone on channel 1 and the system's audio on channel 2, the
+    result is {1: 0, 2: 0}: most of each stem's energy is in the mix too, but not the reverse.
+    """
     num_channels = samples.shape[1]
     # shared[mix, stem] is the stem's energy in the seconds in which the mix contains it.
     shared, totals = np.zeros((num_channels, num_channels)), np.zeros(num_channels)
@@ -100,10 +110,13 @@ def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
         for mix in range(num_channels):
             is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
             # A much quieter channel has only an echo of the stem, and is no mix of it.
-            shared[mix] += energies * is_alike * (energies[mix] >= _MIN_MIXED_POWER * energies)
+            is_mix_loud_enough = energies[mix] >= _MIN_MIXED_POWER * energies
+            shared[mix] += energies * is_alike * is_mix_loud_enough
     shared_fractions = shared / np.maximum(totals, 1e-20)  # [mix, stem]
 
-    # A mix contains more than its stem. It is never muted itself, so a cycle cannot mute all audio.
-    is_stem = (shared_fractions > _MIN_STEM_SHARE) & (shared_fractions > shared_fractions.T)
-    is_stem[is_stem.any(axis=0)] = False  # A channel that is a stem cannot serve as a mix.
-    return {int(stem): int(mix) for mix, stem in np.argwhere(is_stem)}
+    # contains[mix, stem]: the mix has most of the stem, and more of it than the other way round.
+    contains = (shared_fractions > _MIN_STEM_SHARE) & (shared_fractions > shared_fractions.T)
+    # Stems are muted, so none may serve as a mix; otherwise a cycle could mute all audio.
+    is_stem = contains.any(axis=0)  # [channels]
+    contains[is_stem, :] = False
+    return {int(stem): int(mix) for mix, stem in np.argwhere(contains)}

@@ -68,18 +68,27 @@ class Activity:
         self._sound: collections.deque[Span] = collections.deque()
 
     def note(self, chunk: np.ndarray, span: Span, is_speech: bool, follows_speech: bool) -> bool:
-        """Records the next chunk; returns whether it should be decoded because it is loud."""
+        """Records the next chunk; returns whether it should be decoded because it is loud.
+
+        Args:
+            chunk: its samples.
+            span: its start and end in the channel, in seconds.
+            is_speech: whether the network takes it for speech.
+            follows_speech: whether its utterance has had any speech so far.
+        """
         is_loud = self._meter.is_loud(chunk)
-        for spans, is_active in (self._speech, is_speech), (self._sound, is_speech or is_loud):
-            if is_active:
-                extends_last = spans and span[0] - spans[-1][1] < _JOINED_SECONDS
-                start = spans.pop()[0] if extends_last else span[0]
-                spans.append((start, span[1]))
+        if is_speech:
+            _append_span(self._speech, span)
+        if is_speech or is_loud:
+            _append_span(self._sound, span)
         # Live, loud audio after speech must not prolong the utterance, or the listener would wait.
         return is_loud and not (self._is_live and follows_speech)
 
     def take(self, start: float, end: float) -> Heard:
-        """Returns the spans between `start` and `end` in seconds, and discards earlier ones."""
+        """Returns the spans between `start` and `end` in seconds, and discards earlier ones.
+
+        They are clipped, and count from `start`: between 10 and 20, (8, 12) becomes (0, 2).
+        """
 
         def within(spans: collections.deque[Span]) -> list[Span]:
             while spans and spans[0][1] <= start:
@@ -90,12 +99,26 @@ class Activity:
         return Heard(within(self._speech), within(self._sound))
 
 
+def _append_span(spans: collections.deque[Span], span: Span) -> None:
+    """Appends a span; after a gap below `_JOINED_SECONDS`, it extends the last one instead."""
+    start, end = span
+    if spans:
+        last_start, last_end = spans[-1]
+        if start - last_end < _JOINED_SECONDS:
+            spans[-1] = last_start, end
+            return
+    spans.append((start, end))
+
+
 def join_spans(spans: Iterable[Span], seconds: float) -> list[Span]:
     """Joins consecutive spans that have less than `seconds` between them."""
     joined: list[Span] = []
     for start, end in spans:
-        is_near = joined and start - joined[-1][1] < seconds
-        joined.append((joined.pop()[0] if is_near else start, end))
+        if joined and start - joined[-1][1] < seconds:
+            last_start, _ = joined[-1]
+            joined[-1] = last_start, end
+        else:
+            joined.append((start, end))
     return joined
 
 
@@ -127,38 +150,47 @@ def utterances(
         return activity is not None and activity.note(chunk, span, is_speech, follows_speech)
 
     def follow_utterance(has_speech: bool) -> Iterator[np.ndarray]:
-        """Yields an utterance's samples, from its leading margin until a long enough pause."""
+        """Yields an utterance's samples, from its leading margin until a long enough pause.
+
+        It continues the outer loop's iterator of chunks. `has_speech` is False if loud audio has
+        started the utterance. The first half second of a pause is yielded at once, as the trailing
+        margin. The rest is held back: it is yielded if the utterance goes on, and otherwise becomes
+        the leading margin of the next one.
+        """
         yield np.concatenate(recent)
         recent.clear()
-        quiet_chunks, pending = 0, []  # beyond the margin, chunks wait until speech goes on
-        speech_chunks = 0
+        held_back = []
+        quiet_chunks, speech_chunks = 0, 0  # in a row
         for chunk, probability in scored_chunks:
             speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
             # Speech starts after several likely chunks in a row, and goes on at a lower threshold.
-            has_speech |= speech_chunks == _START_CHUNKS
+            if speech_chunks == _START_CHUNKS:
+                has_speech = True
             is_speech = has_speech and probability > _CONTINUE_PROBABILITY
-            is_loud = advance(chunk, is_speech, has_speech)
+            is_loud = advance(chunk, is_speech, follows_speech=has_speech)
             quiet_chunks = 0 if is_speech or is_loud else quiet_chunks + 1
-            pending.append(chunk)
+            held_back.append(chunk)
             if quiet_chunks <= _MARGIN_CHUNKS:
-                yield np.concatenate(pending)
-                pending = []
+                yield np.concatenate(held_back)
+                held_back = []
             if probability == _ENDED or quiet_chunks * _CHUNK_SECONDS >= pause:
                 break
-        recent.extend(pending)
+        recent.extend(held_back)
 
     # Between utterances: wait for speech or loud audio, and keep the latest chunks as a margin.
     speech_chunks, reported_position = 0, 0
     for chunk, probability in scored_chunks:
         speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
         is_speech = speech_chunks == _START_CHUNKS
-        is_loud = advance(chunk, is_speech, False)
+        is_loud = advance(chunk, is_speech, follows_speech=False)
         recent.append(chunk)
         if is_speech or is_loud:
             # `recent` is long enough for loud audio, which is noticed later; speech needs less.
             while is_speech and len(recent) > _MARGIN_CHUNKS + _START_CHUNKS:
                 recent.popleft()
-            yield position - sum(map(len, recent)), follow_utterance(is_speech)
+            first_sample = position - sum(map(len, recent))
+            # The caller's reading of the utterance advances `scored_chunks` and `position`.
+            yield first_sample, follow_utterance(has_speech=is_speech)
             speech_chunks, reported_position = 0, position
         elif position - reported_position > _IDLE_SECONDS * sample_rate:
             # An empty utterance reports progress, up to the margin that the next one may include.
@@ -172,31 +204,38 @@ def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.
     At a `STALL` marker and at the end, the samples that fill no chunk are yielded with `_ENDED` in
     place of a probability.
     """
-    size = round(_CHUNK_SECONDS * sample_rate)
-    rate = 8000 if sample_rate == 8000 else 16_000  # the network knows these two
-    # `rest` holds the samples that fill no chunk yet; `STALL` also serves as an empty array.
-    rest, peak, chunks_to_skip = STALL, 0.0, 0
-    with _detector(rate) as detect:
+    chunk_size = round(_CHUNK_SECONDS * sample_rate)
+    network_rate = 8000 if sample_rate == 8000 else 16_000  # the network knows these two
+    no_samples = np.zeros(0, np.float32)
+    leftover = no_samples  # which fill no chunk yet
+    recent_peak = 0.0
+    chunks_to_skip = 0
+    with _detector(network_rate) as detect:
         for block in itertools.chain(blocks, [STALL]):
-            rest = np.concatenate([rest, block])
-            chunks, rest = np.split(rest, [len(rest) // size * size])
-            for chunk in chunks.reshape(-1, size):
+            available = np.concatenate([leftover, block])
+            num_used = len(available) // chunk_size * chunk_size
+            leftover = available[num_used:]
+            for chunk in available[:num_used].reshape(-1, chunk_size):
                 # After confident speech, skip the network for a few chunks to save time.
                 if chunks_to_skip:
                     chunks_to_skip -= 1
                     yield chunk, 1.0
                     continue
-                samples = chunk if rate == sample_rate else _resample(chunk, sample_rate, rate)
-                # The detector hears the chunk without its offset, and amplified if the recent peak
-                # is low. The caller gets the original samples.
+                # The network gets the chunk at its own rate, without DC offset, and amplified if
+                # the recording is quiet. The caller gets the original samples.
+                samples = chunk
+                if network_rate != sample_rate:
+                    samples = _resample(chunk, sample_rate, network_rate)
                 samples = samples - samples.mean()
-                peak = max(_PEAK_DECAY * peak, float(np.abs(samples).max()), _MIN_PEAK)
-                probability = detect(np.asarray(samples * max(1, _TARGET_PEAK / peak), np.float32))
+                chunk_peak = float(np.abs(samples).max())
+                recent_peak = max(_PEAK_DECAY * recent_peak, chunk_peak, _MIN_PEAK)
+                gain = max(1, _TARGET_PEAK / recent_peak)
+                probability = detect(np.asarray(samples * gain, np.float32))
                 chunks_to_skip = _SKIPPED_CHUNKS if probability > _SURE_PROBABILITY else 0
                 yield chunk, probability
             if block is STALL:
-                yield rest, _ENDED
-                rest, chunks_to_skip = STALL, 0
+                yield leftover, _ENDED
+                leftover, chunks_to_skip = no_samples, 0
 
 
 def _resample(chunk: np.ndarray, given: int, rate: int) -> np.ndarray:
