@@ -26,8 +26,15 @@ def find_network(folder: str | Path) -> Literal["whisper", "parakeet"] | None:
 
 
 def find_results(folder: Path) -> tuple[Path, tuple[Path, ...]]:
-    """The model of a finished run in float, and its 4-bit base and adapters if it has both."""
+    """Locates the results in the folder of a finished fine-tuning run.
+
+    Returns:
+        The folder of the float model, and the files of the 4-bit base model and of its adapters.
+        The second is an empty tuple unless both files exist.
+    """
     if not (folder / MODEL).is_dir():
         raise ValueError(f"{folder}: the run has not finished; its `gossamer train` resumes it.")
-    packed = folder / PACKED, folder / ADAPTERS
-    return folder / MODEL, packed if all(map(Path.exists, packed)) else ()
+    base_and_adapters = folder / PACKED, folder / ADAPTERS
+    if all(path.exists() for path in base_and_adapters):
+        return folder / MODEL, base_and_adapters
+    return folder / MODEL, ()

@@ -1,7 +1,9 @@
-"""What the file of a user's transducer holds beside its weights; without JAX, for a quick start.
+"""The metadata in the file of a user-defined transducer; without JAX, for a quick start.
 
-The file is one that `gossamer.load_pretrained` opens. Its header also describes the recognizer, in
-a place that the checksum covers: among the notes of its "contents", or else under a key of its own.
+The file is a safetensors file that `gossamer.load_pretrained` opens. Its header, a map of strings,
+also describes the recognizer, in a place that the file's checksum covers. If the header has the
+JSON entry "contents", that place is ``contents["notes"]["recognizer"]``; otherwise it is the
+header's own entry "recognizer".
 """
 
 import dataclasses
@@ -48,7 +50,8 @@ def read_description(path: str | os.PathLike[str]) -> Description | None:
     """
     header = packed_file.read_header(path)
     # A search of the text rules out most other files before any JSON is parsed.
-    if _KEY not in header and f'"{_KEY}"' not in header.get("contents", ""):
+    may_be_in_contents = f'"{_KEY}"' in header.get("contents", "")
+    if _KEY not in header and not may_be_in_contents:
         return None
     with packed_file.refuse_damage(path, "recognizer"):
         if _KEY in header:

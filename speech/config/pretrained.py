@@ -1,4 +1,7 @@
-"""Tells the names of pretrained recognizers from those of our own; quick to import."""
+"""Tells Hugging Face recognizers (Whisper, Parakeet) from gossamer's own; quick to import.
+
+A model is given as a local path, or as a name on the Hugging Face Hub.
+"""
 
 import json
 import os
@@ -26,18 +29,28 @@ def is_parakeet(model: str | Path) -> bool:
 
 def is_pretrained(model: str | Path) -> bool:
     """Whether a model comes from transformers, PEFT or `gossamer quantize`, or is fine-tuned."""
-    names = "adapter_config.json", "quantized.safetensors"  # of PEFT, and of `gossamer quantize`
-    if find_network(model) or any(os.path.isfile(Path(model, name)) for name in names):
+    if find_network(model):  # the folder of a fine-tuning run
+        return True
+    marker_files = "adapter_config.json", "quantized.safetensors"  # of PEFT, `gossamer quantize`
+    if any(os.path.isfile(Path(model, name)) for name in marker_files):
         return True
     if os.path.isfile(model):
-        return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")
+        file_format = packed_file.read_format(model) or ""
+        return file_format.startswith("gossamer-quantized-network")
     try:
         # Every configuration of transformers has this key.
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
-        # A short name, such as `whisper-base`, means a hub model unless a local path has it.
-        if model in hub_names.SHORT_NAMES:
-            return not os.path.exists(model)
-        # OWNER/NAME is a hub name, unless OWNER is a local folder.
-        name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
-        return bool(name) and not Path(name["owner"]).exists()
+        return _is_hub_name(model)
+
+
+def _is_hub_name(model: str | Path) -> bool:
+    """Whether `model` names a model on the Hugging Face Hub, rather than a local path."""
+    # A short name, such as `whisper-base`, means a hub model unless a local path has it.
+    if model in hub_names.SHORT_NAMES:
+        return not os.path.exists(model)
+    if not isinstance(model, str):
+        return False
+    # OWNER/NAME is a hub name, unless OWNER is a local folder.
+    match = _HUB_NAME.fullmatch(model)
+    return match is not None and not Path(match["owner"]).exists()

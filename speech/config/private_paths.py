@@ -50,7 +50,11 @@ def hide_corpus(name: str) -> str:
 
 
 def stands_for(hidden: str, name: str) -> bool:
-    """Whether `hidden` is the placeholder of corpus `name`, also if it was re-encoded since."""
+    """Whether the placeholder `hidden` was made from the corpus at the path `name`.
+
+    An editor may have saved the manifest as UTF-8 since, which changes its digest. So its text is
+    also hashed in each encoding and with each kind of line end that it may have had before.
+    """
     if not os.path.exists(name):
         return False
     if hidden == hide_corpus(name):
@@ -59,12 +63,11 @@ def stands_for(hidden: str, name: str) -> bool:
         text = Path(name).read_bytes().decode("utf-8-sig")
     except (OSError, UnicodeDecodeError):  # a folder, or no text
         return False
-    unix = text.replace("\r\n", "\n")
-    # An editor may change the line ends together with the encoding.
-    versions = itertools.product({text, unix, unix.replace("\n", "\r\n")}, _EARLIER_ENCODINGS)
-    for version, encoding in versions:
+    unix_text = text.replace("\r\n", "\n")
+    windows_text = unix_text.replace("\n", "\r\n")
+    for variant, encoding in itertools.product({text, unix_text, windows_text}, _EARLIER_ENCODINGS):
         with contextlib.suppress(UnicodeEncodeError):
-            if hidden == _make_placeholder(version.encode(encoding)):
+            if hidden == _make_placeholder(variant.encode(encoding)):
                 return True
     return False
 
@@ -76,26 +79,38 @@ def hide_data(data: DataConfig) -> DataConfig:
 
 def hide_transducer(config: SpeechConfig) -> SpeechConfig:
     """Returns a transducer's configuration without local paths, for its model file."""
-    # The trunk is a frozen encoder, and the alternatives are a file of n-best lists. Below, `x and
-    # ...` leaves an option that is None as it is.
-    trunk, alternatives = config.model.trunk, config.label_noise.alternatives
-    is_bundled = config.start_from in bundled.shipped()
+    trunk = config.model.trunk
+    if trunk:  # The model needs its frozen encoder, so that path is only shortened.
+        trunk = _shorten(trunk)
+    alternatives = config.label_noise.alternatives  # a file of n-best lists, for training only
+    if alternatives:
+        alternatives = HIDDEN
+    start_from = config.start_from
+    is_bundled = start_from in bundled.shipped()  # such a name is no local path
+    if start_from and not is_bundled:
+        start_from = HIDDEN
     return dataclasses.replace(
         config,
         data=hide_data(config.data),
-        model=dataclasses.replace(config.model, trunk=trunk and _shorten(trunk)),
-        label_noise=dataclasses.replace(config.label_noise, alternatives=alternatives and HIDDEN),
-        start_from=config.start_from if is_bundled else config.start_from and HIDDEN,
+        model=dataclasses.replace(config.model, trunk=trunk),
+        label_noise=dataclasses.replace(config.label_noise, alternatives=alternatives),
+        start_from=start_from,
     )
 
 
 def hide_hybrid_run(stored: dict[str, Any], data: DataConfig) -> dict[str, Any]:
-    """Returns a hybrid's `config.json` without local paths; `data` is hidden already."""
+    """Returns the configuration of a hybrid (HMM) recognizer without local paths, for an export.
+
+    Args:
+        stored: the parsed `config.json` of its run.
+        data: its data options, whose `corpus` is a placeholder already.
+    """
+    start_from = stored.get("start_from")
     # "learned" holds the hashes of the training recordings, see `corpora.learned`.
     return stored | {
         "data": stored["data"] | {"corpus": data.corpus, "learned": ""},
         "lexicon": _shorten(stored["lexicon"]),
-        "start_from": stored.get("start_from") and HIDDEN,
+        "start_from": HIDDEN if start_from else start_from,
         "run": None,
     }
 

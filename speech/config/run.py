@@ -277,7 +277,8 @@ class OptimizerConfig:
     def check(self, data: DataConfig, learners: LearnersConfig) -> None:
         """Raises `ValueError` for invalid `ctc_steps`, `band` or `microbatches`.
 
-        `band` relies on the auxiliary CTC loss, so it needs a positive `ctc_weight`.
+        `ctc_steps` is the number of initial steps that train on the CTC loss alone. `band` prunes
+        the transducer lattice around the CTC alignment, so it needs a positive `ctc_weight`.
         `microbatches` must divide each learner's share of every batch size in `data.buckets`.
         """
         if not 0 <= self.ctc_steps < self.steps:
@@ -296,12 +297,12 @@ class OptimizerConfig:
                 "`optimizer.band` must be 0, or at least 2 with a positive `optimizer.ctc_weight`, "
                 f"got {self.band} and {self.ctc_weight}."
             )
-        for _, rows in data.buckets:
-            if self.microbatches < 1 or rows // learners.number % self.microbatches:
+        for _, batch_size in data.buckets:
+            if self.microbatches < 1 or (batch_size // learners.number) % self.microbatches != 0:
                 raise ValueError(
                     "`optimizer.microbatches` must be positive and divide a learner's rows of every"
-                    f" bucket, got {self.microbatches} for {rows // learners.number} of {rows} rows"
-                    "; change it or `--data.buckets`."
+                    f" bucket, got {self.microbatches} for {batch_size // learners.number} of "
+                    f"{batch_size} rows; change it or `--data.buckets`."
                 )
 
 

@@ -13,6 +13,8 @@ Knots = tuple[tuple[float, float], ...]
 def annealed(epochs: int, *, after: int, factor: float, start: float = 1.0) -> Knots:
     """Returns a schedule that is multiplied by `factor` at each epoch from `after` on.
 
+    Four epochs with ``after=2`` and ``factor=0.5`` have the factors 1, 1, 0.5 and 0.25.
+
     Args:
         epochs: of the whole run.
         after: epochs before the first such decay.

@@ -14,7 +14,10 @@ from ...core.files.table_rules import TableRules
 
 
 def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
-    """Returns a stored configuration with the settings that its release applied implicitly.
+    """Fills in the options that did not exist yet when a configuration was stored.
+
+    Each gets the value that reproduces the behavior of that release, not its field's default, so
+    that a resumed run or a loaded model sees the same data as before.
 
     Args:
         stored: the JSON object of a transducer, a hybrid or a fine-tuning. Only its ``data`` is
@@ -24,18 +27,26 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     if not isinstance(data, dict):
         return stored
     data = dict(data)
-    # The numbers in these comments are the releases that did not store the key.
-    if data.get("table_rules") is None:  # up to 0.3.0; later releases copied that as null
+    # Releases up to 0.3.0 stored no `table_rules`, and later ones copied that as null.
+    if data.get("table_rules") is None:
         data["table_rules"] = TableRules.V0_3
-        if "buckets" in data and data.get("split_by") is None:  # 0.1.0; no fine-tuning has buckets
+        # Release 0.1.0 stored no `split_by`, and kept equal transcripts in the same split.
+        is_transducer_or_hybrid = "buckets" in data
+        if is_transducer_or_hybrid and data.get("split_by") is None:
             data["split_by"] = "texts"
-    if data.get("whole_recordings") is None:  # up to 0.6.0
+    # Releases up to 0.6.0 did not always read concatenated and MP3 files to their end.
+    if data.get("whole_recordings") is None:
         data["whole_recordings"] = False
-    if "pdfs" in stored:  # the number of tied HMM states, which only a hybrid's run has
-        stored = {"older_batches": True, "keeps_scales": False} | stored  # up to 0.11.0
+    # Releases up to 0.11.0 ordered a hybrid's batches differently, and kept no quantization scales.
+    is_hybrid = "pdfs" in stored  # the number of tied HMM states
+    if is_hybrid:
+        stored = {"older_batches": True, "keeps_scales": False} | stored
     return stored | {"data": data}
 
 
 def upgrade_language_model(stored: dict[str, Any]) -> dict[str, Any]:
-    """Upgrades the stored configuration of a language model's run, which has no ``data``."""
-    return {"table_rules": TableRules.V0_4} | stored  # up to 0.10.0
+    """Fills in `table_rules` in the stored configuration of a language model's run.
+
+    Releases up to 0.10.0 did not store that key, and parsed by the rules of release 0.4.
+    """
+    return {"table_rules": TableRules.V0_4} | stored

@@ -17,7 +17,14 @@ _NAMES |= hub_names.SHORT_NAMES.keys()
 
 
 def find(name: str, run: str | os.PathLike[str], *, is_model: bool = False) -> str:
-    """Resolves a corpus, lexicon or model path of a run; `run` is its folder or a file in it."""
+    """Locates a path that a run has stored, which may be relative to another working directory.
+
+    Args:
+        name: the corpus, lexicon or model as it was typed. A built-in name, such as "prompts",
+            is returned unchanged, and so is a path that cannot be found.
+        run: the run's folder, or a file in it.
+        is_model: whether `name` is a model, which unlike data may be the folder of another run.
+    """
     if name in _NAMES or not os.path.exists(run):  # `run` may be the name of a bundled model
         return name
     from ...core.runs import data_paths  # imports JAX, which the bundled models start without

@@ -43,7 +43,11 @@ class Preparation:
         self._spools = {split: _Spool(os.path.expanduser(data_dir)) for split in SPLITS}
 
     def generate(self, split: str, skipped: list[str]) -> Iterator[dict[str, Any]]:
-        """Yields a split's records; an unusable row raises, or has its error added to `skipped`."""
+        """Yields the records of one split, in the manifest's order.
+
+        An unusable row raises `AudioError`, or with ``on_error="skip"`` appends its message to
+        `skipped`. That list is shared by all splits, and it is an error if it holds every row.
+        """
         spool = self._spools[split]
         for index, row in enumerate(self._rows):
             if row.split != split:
@@ -78,13 +82,15 @@ class Preparation:
         Returns the 16-bit samples of row `due`, or its error message.
         """
         indices = self._indices_by_path[self._rows[due].path]
-        result = ""
-        for number, outcome in _read_rows([self._rows[index] for index in indices], self._reading):
-            if indices[number] == due:
-                result = outcome
+        rows = [self._rows[index] for index in indices]
+        due_outcome = ""
+        for position, outcome in _read_rows(rows, self._reading):
+            index = indices[position]  # in the whole manifest
+            if index == due:
+                due_outcome = outcome
             else:
-                self._spools[self._rows[indices[number]].split].put(indices[number], outcome)
-        return result
+                self._spools[rows[position].split].put(index, outcome)
+        return due_outcome
 
 
 class _Spool:
@@ -139,14 +145,22 @@ def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
 
 
 def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:
-    """Yields the index of each row of one file, with its 16-bit samples or an error message."""
+    """Decodes rows that all lie in the same audio file, in one pass over that file.
+
+    Yields:
+        The index of each row in `rows`, with its 16-bit samples as bytes or its error message.
+    """
     path = rows[0].path
-    # Earlier releases read only the first of joined M4A or WebM files; their runs keep that rule.
+    # Earlier releases read only the first of several concatenated M4A or WebM files. A run that
+    # began under them has `whole_media` off, to keep its data.
     ends_early = not reading.whole_media and joined_files.is_media_container(path)
-    channels = (reading.channel if row.channel is None else row.channel for row in rows)
+    row_segments = []
+    for row in rows:
+        channel = reading.channel if row.channel is None else row.channel
+        row_segments.append(segments.Segment(row.start, row.end, channel))
     waveforms = segments.read(
         path,
-        [segments.Segment(row.start, row.end, x) for row, x in zip(rows, channels, strict=True)],
+        row_segments,
         reading.sample_rate,
         max_seconds=reading.max_seconds,
         whole=reading.whole and not ends_early,

@@ -50,7 +50,10 @@ class Reading:
     checks_recordings: bool = dataclasses.field(default=True, repr=False)
 
     def by_rules(self, rules: TableRules) -> "Reading":
-        """Returns these options as they apply to a manifest that is read by `rules`."""
+        """Returns a copy that decodes audio as the release of `rules` did.
+
+        A resumed run thus gets the samples that it began with, despite later fixes to decoding.
+        """
         return dataclasses.replace(
             self,
             whole_media=rules.decodes_with_pyav,
@@ -65,10 +68,13 @@ def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
 
 
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
-    """A hex digest of the rows, the options and the recordings' sizes and modification times."""
+    """Returns the cache key of decoded audio: a hash of the options, the rows and their files.
+
+    A file counts by its size and modification time. Four options of `reading` are missing from its
+    repr, since they turn on fixes that later releases made to decoding. Each is hashed only if it
+    can affect one of these files, so that all other caches of earlier releases stay valid.
+    """
     digest = hashlib.sha256(repr(reading).encode())
-    # Data prepared by earlier releases keep their digest, unless they may lack some audio. So the
-    # options that the repr omits enter the digest only if they can affect one of these files.
     paths = {row.path for row in rows}
     if reading.whole and any(map(containers.may_end_early, paths)):
         digest.update(b"whole")
@@ -93,13 +99,19 @@ def _describe_size_and_mtime(path: pathlib.Path) -> bytes:
 
 
 def _may_fail_checks(rows: Sequence[Row]) -> bool:
-    """Whether, judging by file headers, any row might fail `Reading.checks_recordings`."""
-    find_seconds = functools.cache(duration.find_sure_seconds)
+    """Whether any row may end after its recording, or be too short for its text to be spoken.
+
+    `Reading.checks_recordings` rejects such rows. Only the files' headers are read here, so a file
+    whose header gives no reliable duration counts as one that may fail.
+    """
+    read_duration = functools.cache(duration.find_sure_seconds)  # many rows may share a file
     for row in rows:
-        seconds = find_seconds(row.path)  # None if only decoding can tell
-        # The checks: a row must end within its recording, and be long enough for its text.
-        if seconds is None or (row.end or 0) > seconds + TIME_ROUNDING:
+        file_seconds = read_duration(row.path)
+        if file_seconds is None:
             return True
-        if speech_rate.describe_excess(row.text, (row.end or seconds) - (row.start or 0)):
+        if (row.end or 0) > file_seconds + TIME_ROUNDING:
+            return True
+        row_seconds = (row.end or file_seconds) - (row.start or 0)
+        if speech_rate.describe_excess(row.text, row_seconds):
             return True
     return False

@@ -80,7 +80,10 @@ def check(alternatives: Alternatives, vocabulary: Vocabulary) -> None:
 
 
 def join(pieces: Iterable[tuple[str, Sequence[str]]], separator: str) -> list[str]:
-    """Concatenates the alternatives of joined utterances, rank by rank.
+    """Builds the n-best list of a training example that concatenates several utterances.
+
+    Its k-th hypothesis joins the k-th hypothesis of each utterance. With a space as separator,
+    ``("a", ["a1", "a2"])`` and ``("b", ["b1"])`` give ``["a1 b1", "a2 b"]``.
 
     Args:
         pieces: reference and alternatives of each utterance; the reference fills in missing ranks.
@@ -90,10 +93,14 @@ def join(pieces: Iterable[tuple[str, Sequence[str]]], separator: str) -> list[st
         As many texts as the longest n-best list has.
     """
     references, nbest_lists = zip(*pieces, strict=True)
-    return [
-        separator.join(references[i] if part is None else part for i, part in enumerate(parts))
-        for parts in zip_longest(*nbest_lists)
-    ]
+    joined = []
+    for hypotheses in zip_longest(*nbest_lists):  # None where a list has ended
+        texts = [
+            reference if hypothesis is None else hypothesis
+            for reference, hypothesis in zip(references, hypotheses, strict=True)
+        ]
+        joined.append(separator.join(texts))
+    return joined
 
 
 def encode(

@@ -106,8 +106,13 @@ class Utterances(Sequence[Utterance]):
         return Utterances(_Chosen(self.read, indices), seconds, texts, self.moments)
 
     def moments_of(self, some: Iterable[Utterance]) -> list[np.ndarray] | None:
-        """Returns the log-mel mean and variance of each of `some`; None without `moments`."""
-        return None if self.moments is None else [self.moments[x.name] for x in some]
+        """Returns the normalization statistics of each utterance in `some`, if there are any.
+
+        Each is ``[2, filters]``: the log-mel mean and variance over the utterance's whole side.
+        """
+        if self.moments is None:
+            return None
+        return [self.moments[utterance.name] for utterance in some]
 
 
 class _Chosen(NamedTuple):
@@ -175,40 +180,45 @@ class Corpus:
         return learned.find_sources(self.rows, self.speakers, self.prepared)
 
     def with_splits(self, splits: Sequence[str]) -> "Corpus":
-        """Returns the corpus with a new split for each of `rows`."""
+        """Redistributes the utterances: manifest row i moves to the split ``splits[i]``.
+
+        Rows and utterances are matched by name, since a row whose recording was skipped as unusable
+        has no utterance.
+        """
         if list(splits) == [row.split for row in self.rows]:
             return self
         rows = [row._replace(split=split) for row, split in zip(self.rows, splits, strict=True)]
         utterances = self.as_test().test  # all of them, in the order train, dev, test
-        if len(utterances) == len(rows):  # as none was skipped, no audio is loaded for the names
+        if len(utterances) == len(rows):
+            # No row was skipped, so the rows in that order give the names without loading audio.
             ordered = sorted(self.rows, key=lambda row: ("train", "dev", "test").index(row.split))
             names = map(_stored_name, ordered)
         else:
             names = (utterance.name for utterance in utterances)
-        indices = {name: index for index, name in enumerate(names)}
+        index_by_name = {name: index for index, name in enumerate(names)}
 
         def select(split: str) -> Utterances:
-            chosen = (_stored_name(row) for row in rows if row.split == split)
-            return utterances.select([indices[name] for name in chosen if name in indices])
+            """Returns the utterances of the rows that move to `split`, without skipped rows."""
+            row_names = (_stored_name(row) for row in rows if row.split == split)
+            indices = [index_by_name[name] for name in row_names if name in index_by_name]
+            return utterances.select(indices)
 
         return dataclasses.replace(
             self, train=select("train"), dev=select("dev"), test=select("test"), rows=rows
         )
 
     def as_test(self) -> "Corpus":
-        """All utterances in the test split."""
-        none, parts = Utterances.of(()), (self.train, self.dev, self.test)
+        """Returns a corpus whose test split holds all utterances: train, then dev, then test."""
+        parts = self.train, self.dev, self.test
+        all_utterances = Utterances(
+            read=_Joined(parts),
+            seconds=np.concatenate([part.seconds for part in parts]),
+            texts=tuple(text for part in parts for text in part.texts),
+            moments=self.test.moments,
+        )
+        empty = Utterances.of(())
         return dataclasses.replace(
-            self,
-            train=none,
-            dev=none,
-            test=Utterances(
-                _Joined(parts),
-                np.concatenate([part.seconds for part in parts]),
-                tuple(text for part in parts for text in part.texts),
-                self.test.moments,
-            ),
-            train_words=(),
+            self, train=empty, dev=empty, test=all_utterances, train_words=()
         )
 
 
@@ -343,7 +353,8 @@ def read_rows(
         speakers=speakers,
         rules=rules,
     )
-    return Listed(rows, speakers, len(unsplit) < len(rows), skipped)
+    has_splits = len(unsplit) < len(rows)  # at least one row names its split
+    return Listed(rows, speakers, has_splits, skipped)
 
 
 def prepare_manifest(
@@ -467,12 +478,19 @@ def open_prepared(
 
 
 def number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
-    """Maps each utterance's name to a number for its conversation side: its file and channel."""
-    numbers: dict[tuple[pathlib.Path, int | None], int] = {}
-    sides = {}
+    """Maps each utterance's name to a number for its conversation side: its file and channel.
+
+    Sides are numbered as they first occur. Three rows in the channels 0, 1 and 0 of one file get
+    0, 1 and 0. Features can then be normalized over all utterances with the same number.
+    """
+    number_by_side: dict[tuple[pathlib.Path, int | None], int] = {}
+    number_by_name = {}
     for row in rows:
-        sides[_stored_name(row)] = numbers.setdefault((row.path, row.channel), len(numbers))
-    return sides
+        side = row.path, row.channel
+        if side not in number_by_side:
+            number_by_side[side] = len(number_by_side)
+        number_by_name[_stored_name(row)] = number_by_side[side]
+    return number_by_name
 
 
 def _stored_name(row: records.Row) -> str:
@@ -485,16 +503,18 @@ def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:
     if split not in folder.shard_lengths:  # The split has no records.
         return Utterances.of(())
     reader = _Stored(folder.open(split), sample_rate)
-    index = folder.path / f"index-{split}.json"
+    cache_file = folder.path / f"index-{split}.json"
     try:
-        summary = json.loads(index.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        stored = map(reader, range(len(reader.source)))
-        pairs = [(len(utterance.waveform), utterance.text) for utterance in stored]
-        summary = dict(zip(("samples", "texts"), zip(*pairs, strict=True), strict=True))
-        with contextlib.suppress(OSError):  # a folder that others prepared
-            whole_file.write_text(index, json.dumps(summary, ensure_ascii=False))
-    return Utterances(reader, np.array(summary["samples"]) / sample_rate, tuple(summary["texts"]))
+        summary = json.loads(cache_file.read_text(encoding="utf-8"))
+    except (OSError, ValueError):  # no cache yet, or a damaged one
+        utterances = map(reader, range(len(reader.source)))
+        lengths_and_texts = [(len(utterance.waveform), utterance.text) for utterance in utterances]
+        lengths, texts = zip(*lengths_and_texts, strict=True)
+        summary = {"samples": lengths, "texts": texts}
+        with contextlib.suppress(OSError):  # the folder may be read-only
+            whole_file.write_text(cache_file, json.dumps(summary, ensure_ascii=False))
+    seconds = np.array(summary["samples"]) / sample_rate
+    return Utterances(reader, seconds, tuple(summary["texts"]))
 
 
 class _Stored(NamedTuple):

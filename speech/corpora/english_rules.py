@@ -21,8 +21,12 @@ REMEDY = (
 
 def loses_letters(text: str) -> bool:
     """Returns whether English rules replace or drop a letter, combining mark or digit of a text."""
-    # Normalization for other languages removes only punctuation, such as curly quotes.
-    return not (text.isascii() or normalize(text, language="any").isascii())
+    if text.isascii():
+        return False
+    # Non-ASCII punctuation, such as curly quotes, is no loss. The normalization of any language but
+    # English removes it and keeps all letters, so what is still not ASCII would be changed.
+    without_punctuation = normalize(text, language="any")
+    return not without_punctuation.isascii()
 
 
 def log_changes(path: str | os.PathLike[str], changed: Mapping[int, str]) -> None:

@@ -91,7 +91,10 @@ def find_sources(
 
 
 def describe(sources: Sequence[Source]) -> str:
-    """Returns the record of a model that is trained on the training split of `sources`."""
+    """Returns the record of a model that is trained on the training split of `sources`.
+
+    It lists the split of each hashed recording, and the hashed names of the training speakers.
+    """
     sources = [source for source in sources if source.fingerprint]
     if not sources:
         return ""
@@ -112,17 +115,23 @@ def describe(sources: Sequence[Source]) -> str:
                 for part in parts
             ]
 
-    # Speakers are hashed with `key`, which is stored only encrypted, once per unlocking recording.
-    key = _hash("key", *(parts[0].fingerprint for parts in by_recording.values()))
-    unlocking = list(by_recording.items())[:_MAX_KEY_COPIES]
+    # Speakers' names are hashed with a secret key. The record holds only encrypted copies of it,
+    # each of which one recording's fingerprint decrypts.
+    fingerprints = {recording: parts[0].fingerprint for recording, parts in by_recording.items()}
+    key = _hash("key", *fingerprints.values())
     locked_keys = {
-        name: _encrypt_or_decrypt(key, parts[0].fingerprint) for name, parts in unlocking
+        recording: _encrypt_or_decrypt(key, fingerprint)
+        for recording, fingerprint in itertools.islice(fingerprints.items(), _MAX_KEY_COPIES)
     }
-    named = {(source.speaker, source.split) for source in sources if source.speaker}
-    trained = {_hash(key, speaker) for speaker, split in named if split == "train"}
-    held_out = {_hash(key, speaker) for speaker, split in named if split != "train"}
+    speakers_and_splits = {(source.speaker, source.split) for source in sources if source.speaker}
+    trained = {_hash(key, speaker) for speaker, split in speakers_and_splits if split == "train"}
+    held_out = {_hash(key, speaker) for speaker, split in speakers_and_splits if split != "train"}
     run = _Training(
-        recordings, segments, locked_keys, sorted(trained - held_out), sorted(trained & held_out)
+        recordings=recordings,
+        segments=segments,
+        locked_keys=locked_keys,
+        trained_speakers=sorted(trained - held_out),
+        shared_speakers=sorted(trained & held_out),
     )
     return _write([run])
 
@@ -140,26 +149,33 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
     Rows of learned recordings and speakers go to "train". If the manifest `has_splits`, the others
     keep theirs. Otherwise the model's validation rows go to "dev", and all the rest to "test".
 
+    Args:
+        record: the model's record of its training runs, from `describe` or `join`.
+        sources: one for each row of the manifest.
+        has_splits: whether the manifest itself assigns its rows to splits.
+
     Returns:
         The split of each row; None if the record knows none of the recordings.
     """
     splits = [source.split if has_splits else "test" for source in sources]
     learned_rows: set[int] = set()
     learned_speakers: set[str] = set()
-    is_known = False
+    knows_any_recording = False
     for run in _read(record):
         earlier_splits = _find_earlier_splits(run, sources, has_splits=has_splits)
         for index, split in enumerate(earlier_splits):
-            is_known |= split is not None
+            if split is None:  # this run did not have the row's audio
+                continue
+            knows_any_recording = True
             if split == "train":
                 learned_rows.add(index)
-            elif split is not None and not has_splits:
-                # An earlier run held this audio out, as "dev" or "test".
-                splits[index] = split
-        trained, shared = _find_speakers(run, sources, earlier_splits)
-        # A run that adapts a model to a voice holds out rows of that very voice.
-        learned_speakers = (learned_speakers | trained) - shared
-    if not is_known:
+            elif not has_splits:
+                splits[index] = split  # "dev" or "test", as this run held it out
+        only_trained, also_held_out = _find_speakers(run, sources, earlier_splits)
+        # A run that adapts a model to one voice both trains and tests on that speaker. The
+        # speaker's held-out rows must then stay held out, whatever earlier runs did.
+        learned_speakers = (learned_speakers | only_trained) - also_held_out
+    if not knows_any_recording:
         return None
     return [
         "train" if index in learned_rows or source.speaker in learned_speakers else split
@@ -170,7 +186,12 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
 def _find_earlier_splits(
     run: _Training, sources: Sequence[Source], *, has_splits: bool
 ) -> list[str | None]:
-    """Finds the split that each row's audio had in a run; None for audio that is new to it."""
+    """Finds the split that each row's audio had in a run; None for audio that is new to it.
+
+    `run.recordings` lists the recordings that lay wholly in one split. Those that several splits
+    shared are in `run.segments`, and a row is matched with their segments by its time range.
+    `has_splits` says whether the manifest of `sources` assigns splits itself.
+    """
     split_of_recording = {name: split for split, names in run.recordings.items() for name in names}
     timelines = {}
     for recording, parts in run.segments.items():
@@ -184,13 +205,16 @@ def _find_earlier_splits(
         recording = source.recording
         if recording in split_of_recording:
             return split_of_recording[recording]
-        # A recording that several splits shared is matched by the times of its segments.
         by_split = timelines.get(recording, {})
-        found = {split for split, timeline in by_split.items() if timeline.holds(source)}
-        if has_splits and source.split == "dev" and "dev" in found:
-            return "dev"  # its user chose to validate on training audio, as to check overfitting
+        overlapping = {split for split, timeline in by_split.items() if timeline.holds(source)}
+        # A user may validate on training audio on purpose, as to check that a model can overfit.
+        if has_splits and source.split == "dev" and "dev" in overlapping:
+            return "dev"
         # "train" comes first, so that audio that was trained on is not held out.
-        return next((split for split in ("train", "dev", "test") if split in found), None)
+        for split in ("train", "dev", "test"):
+            if split in overlapping:
+                return split
+        return None
 
     return [find(source) for source in sources]
 
@@ -204,7 +228,9 @@ class _Timeline:
             (start, math.inf if end is None else end) for start, end in segments
         )
         self._starts = [start for start, _ in self._segments]
-        self._latest_ends = list(itertools.accumulate((end for _, end in self._segments), max))
+        # Segments may nest, so their ends are not sorted. The running maximum can be bisected.
+        ends = (end for _, end in self._segments)
+        self._latest_ends = list(itertools.accumulate(ends, max))
 
     def holds(self, source: Source) -> bool:
         """Whether a row's audio overlaps enough with one of the segments to be the same speech."""
@@ -223,28 +249,44 @@ def _is_same_speech(source: Source, start: float, end: float) -> bool:
 def _find_speakers(
     run: _Training, sources: Sequence[Source], earlier_splits: Sequence[str | None]
 ) -> tuple[set[str], set[str]]:
-    """Returns the manifest's speakers that a run only trained on, and those it also held out."""
-    pairs = list(zip(sources, earlier_splits, strict=True))
-    trained = {source.speaker for source, split in pairs if split == "train"}
-    trained -= {source.speaker for source, split in pairs if split in ("dev", "test")}
+    """Finds which of a manifest's speakers a training run has seen.
+
+    Args:
+        run: the record of that run.
+        sources: one for each row of the manifest.
+        earlier_splits: the split that each row's audio had in the run; None if it had none.
+
+    Returns:
+        The speakers that the run only trained on, and those that it trained on and also held out.
+    """
+    # A speaker is recognized by audio that the run had, even under another name.
+    rows = list(zip(sources, earlier_splits, strict=True))
+    trained = {source.speaker for source, split in rows if split == "train"}
+    trained -= {source.speaker for source, split in rows if split in ("dev", "test")}
     shared = set()
+
+    # A speaker is also recognized by name, if any recording decrypts the key of the hashed names.
     unlocking = next((source for source in sources if source.recording in run.locked_keys), None)
-    if unlocking is not None:  # With the key, speakers also match by name, whichever rows remain.
+    if unlocking is not None:
         key = _encrypt_or_decrypt(run.locked_keys[unlocking.recording], unlocking.fingerprint)
-        names = {_hash(key, speaker): speaker for speaker in {x.speaker for x in sources}}
-        trained |= {names[digest] for digest in run.trained_speakers if digest in names}
-        shared = {names[digest] for digest in run.shared_speakers if digest in names}
+        speakers = {source.speaker for source in sources}
+        by_hash = {_hash(key, speaker): speaker for speaker in speakers}
+        trained |= {by_hash[digest] for digest in run.trained_speakers if digest in by_hash}
+        shared = {by_hash[digest] for digest in run.shared_speakers if digest in by_hash}
     return trained - {""}, shared  # "" stands for a row without a speaker
 
 
 def _digest_files(paths: Sequence[Path], prepared: Path | None) -> list[str]:
-    """Returns each file's digest, cached in `prepared`, whose name changes when the files do."""
+    """Returns each file's content hash, from a cache in the folder `prepared` if that is given.
+
+    The cache cannot be stale: that folder's name holds a digest of the files' sizes and times.
+    """
     if prepared is None:
         return [*map(_digest_file, paths)]
     with contextlib.suppress(OSError, ValueError):  # no cache yet, or a damaged one
         return json.loads((prepared / _CACHE).read_bytes())
     digests = [*map(_digest_file, paths)]
-    with contextlib.suppress(OSError):  # a folder that others prepared
+    with contextlib.suppress(OSError):  # the folder may be read-only
         whole_file.write_text(prepared / _CACHE, json.dumps(digests))
     return digests
 

@@ -71,7 +71,11 @@ _lookups: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar("look
 
 @contextlib.contextmanager
 def record_lookups() -> Iterator[set[str]]:
-    """Collects the paths that `open_list` looks for, outside the manifest's own file or folder."""
+    """Yields a set that collects the paths which `open_list` looks for within the `with` block.
+
+    These lie outside the manifest itself, such as a folder ``clips`` beside it. A cache of the
+    parsed manifest depends on them too.
+    """
     paths: set[str] = set()
     token = _lookups.set(paths)
     try:
@@ -115,16 +119,18 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     if not path.name.endswith(JSON):
         # A spreadsheet may write times with a decimal comma.
         _convert_decimal_commas(parsed)
+    # The steps below change `parsed` in place, and thus `lines`.
     if rules.follows_toolkits:
         clips = path.parent / "clips"  # where Common Voice keeps its recordings
-        clips = clips if os.path.isdir(_note_lookup(clips)) else None
+        has_clips = os.path.isdir(_note_lookup(clips))
         for columns in parsed:
-            _apply_toolkit_conventions(columns, clips)
+            _apply_toolkit_conventions(columns, clips if has_clips else None)
     # In a list of segments, a `duration` without a `start` counts from the recording's beginning.
     if rules.reads_lone_durations and any("start" in columns for columns in parsed):
         for columns in parsed:
             _start_at_zero(columns)
-    return _report_unused_columns(path, [(number, _with_end(columns)) for number, columns in lines])
+    lines = [(number, _with_end(columns)) for number, columns in lines]
+    return _report_unused_columns(path, lines)
 
 
 def is_list(path: pathlib.Path, lines: Sequence[str]) -> bool:
@@ -146,9 +152,10 @@ def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
         return _kaldi(path, rules)
     files = folder_walk.list_files(path)
     if transcripts := [file for file in files if file.name.endswith(".trans.txt")]:
-        # Stored runs must find their rows, so linked folders count only if there is nothing else.
-        unlinked = sorted({*transcripts} & {*path.rglob("*.trans.txt")})
-        lines = _librispeech(path, unlinked or transcripts, rules)
+        # `list_files` follows symbolic links to folders, and `rglob` does not. A resumed run must
+        # find the rows that it began with, so linked folders count only if there is nothing else.
+        outside_links = sorted(set(transcripts) & set(path.rglob("*.trans.txt")))
+        lines = _librispeech(path, outside_links or transcripts, rules)
         listed = {path / columns["audio"] for _, columns in lines}
         unlisted = [file for file in files if _is_recording(file) and file not in listed]
         reason = "for no text, or as they lie in a linked folder"
@@ -191,7 +198,9 @@ def _json_lines(path: pathlib.Path, rules: TableRules) -> list[tuple[int, Column
             else:
                 columns = _rename(record)
                 # A start that is written as null, unlike a missing one, marks a segment.
-                has_null_start = None in (record.get("offset", 0), record.get("start", 0))
+                has_null_start = any(
+                    name in record and record[name] is None for name in ("offset", "start")
+                )
                 if has_null_start and rules.reads_lone_durations:
                     _start_at_zero(columns)
             lines.append((number, columns))
@@ -214,12 +223,19 @@ def _parse_object(line: str) -> Columns:
 
 
 def _rename(record: Columns) -> Columns:
-    """Renames other toolkits' columns to ours, unless the line has both; drops null values."""
+    """Renames other toolkits' columns to ours, such as "sentence" to "text"; drops null values.
+
+    A column keeps its name if the line already has one with the new name.
+    """
     renamed = {}
     for name, value in record.items():
-        if value is not None:
-            alias = ALIASES.get(name, name)
-            renamed[name if alias in record else alias] = value
+        if value is None:
+            continue
+        our_name = ALIASES.get(name, name)
+        if our_name in record:
+            renamed[name] = value
+        else:
+            renamed[our_name] = value
     return renamed
 
 
@@ -244,15 +260,29 @@ def _apply_toolkit_conventions(columns: Columns, clips: pathlib.Path | None) -> 
 
 
 def _locate(audio: str, *folders: pathlib.Path) -> str:
-    """Resolves a Kaldi or lhotse path: in the working directory as they do, then in `folders`."""
-    candidates = (_note_lookup(os.path.join(folder, audio)) for folder in ("", *folders))
-    resolved = next(filter(os.path.isfile, candidates), os.path.join(folders[0], audio))
-    # A path within the first folder stays as written; any other becomes absolute.
-    return audio if resolved == os.path.join(folders[0], audio) else os.path.abspath(resolved)
+    """Finds the audio file that a Kaldi or lhotse manifest names.
+
+    Those toolkits resolve a path in the working directory, so that is tried first, and then each of
+    `folders`. The first of these is the manifest's own, against which callers resolve the result.
+
+    Returns:
+        `audio` unchanged if the file is found in the manifest's folder or nowhere, and otherwise
+        its absolute path.
+    """
+    beside_manifest = os.path.join(folders[0], audio)
+    for folder in ("", *folders):
+        candidate = _note_lookup(os.path.join(folder, audio))
+        if os.path.isfile(candidate):
+            return audio if candidate == beside_manifest else os.path.abspath(candidate)
+    return audio
 
 
 def _clean(columns: Columns | ValueError, rules: TableRules) -> Columns | ValueError:
-    """The columns of a line with Unicode NFC, no ``#N/A`` text or speaker, times in seconds."""
+    """Normalizes the cells of one line; an error in place of the line is passed on.
+
+    The text and the speaker are converted to Unicode NFC, and dropped if they hold a spreadsheet's
+    error such as ``#N/A``. A clock time such as "01:02.5" becomes 62.5 seconds.
+    """
     if isinstance(columns, ValueError):
         return columns
     cleaned = {}
@@ -295,12 +325,10 @@ def _start_at_zero(columns: Columns) -> None:
 
 
 def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
-    """Derives ``end`` from ``start`` and ``duration``."""
-    if (
-        isinstance(columns, ValueError)
-        or "end" in columns
-        or not {"start", "duration"} <= {*columns}
-    ):
+    """Adds a missing ``end`` as ``start + duration``; errors are returned, not raised."""
+    if isinstance(columns, ValueError) or "end" in columns:
+        return columns
+    if "start" not in columns or "duration" not in columns:
         return columns
     try:
         return columns | {"end": float(columns["start"]) + float(columns["duration"])}
@@ -326,7 +354,8 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
     # "audio|text|...".
     if table_source.is_binary(first) or first.lower().startswith(b"audio"):
         return False
-    is_title = bool(following.strip()) and b"|" not in following  # as "Calls | March | final"
+    # A first line such as "Calls | March | final" is a table's title if no later line has a bar.
+    is_title = bool(following.strip()) and b"|" not in following
     return first.count(b"|") == 2 and not is_title
 
 
@@ -342,8 +371,8 @@ def _ljspeech(path: pathlib.Path, rules: TableRules) -> Lines:
     cells = [
         (number, line.split("|")) for number, line in enumerate(lines, start=1) if line.strip()
     ]
-    # The names in the list have no suffix, so the folder tells it. Recordings come last, and so
-    # win over labels and features of the same name.
+    # The list names its files without a suffix. Audio files are sorted last, so that "a.wav"
+    # replaces "a.txt" in this dictionary.
     files_by_stem = {file.stem: file for file in sorted(folder.iterdir(), key=_is_recording)}
     parsed = []
     for number, (name, *texts) in cells:
@@ -366,7 +395,8 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
     for number, (name, text) in enumerate(texts.items(), start=1):
         # A line of `segments` is "recording start end [channel]". Without one, the utterance is the
         # whole recording of the same name.
-        recording, *segment_fields = (segments.get(name) or name).split()
+        segment = segments.get(name) or name
+        recording, *segment_fields = segment.split()
         source = recordings.get(recording, "")
         # Kaldi ends a shell command with "|"; such commands are not run.
         if not source or source.endswith("|"):
@@ -381,7 +411,8 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
         text = rules.drop_break_hints(text)
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
         columns |= zip(("start", "end", "channel"), segment_fields, strict=False)
-        if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # the end of the recording
+        # In Kaldi, an end of -1 stands for the end of the recording.
+        if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):
             del columns["end"]
         lines.append((number, columns))
     return lines
@@ -395,9 +426,9 @@ def _librispeech(
     for transcripts in transcript_files:
         for name, text in _read_pairs(transcripts).items():
             audio = (transcripts.parent / f"{name}.flac").relative_to(path)
-            speaker = re.split("[-_]", name)[0]
-            text = rules.drop_break_hints(text)
             # A speaker's number precedes the chapter's and the utterance's, as in "103-1240-0000".
+            speaker = re.split("[-_]", name)[0]
+            text = rules.drop_break_hints(text)  # soft hyphens and non-breaking spaces
             columns = {"name": name, "audio": str(audio), "text": text, "speaker": speaker}
             lines.append((len(lines) + 1, columns))
     return lines

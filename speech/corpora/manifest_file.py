@@ -81,7 +81,8 @@ def read(
     path = pathlib.Path(path)
     language = language or find_language(path, rules) or "en"
     rows: list[Row] = []
-    groups: dict[int, tuple[str, str, str]] = {}  # speaker, file and name of rows without a split
+    # By the index of each row without a split: its speaker, file and name, for `_hold_out`.
+    groups: dict[int, tuple[str, str, str]] = {}
     names: set[str] = set()
     faults: list[str] = []
     untranscribed: list[int] = []
@@ -96,21 +97,15 @@ def read(
                 columns.setdefault("audio", f"{columns['name']}{audio_suffix}")
             row_language = choose_language(columns, language)
             row = make_row(path, number, columns, row_language, rules)
-            if vocabulary is not None and (unknown := vocabulary.unknown(row.text)):
-                raise ValueError(
-                    f"`text` has {unknown!r}, which is none of the letters "
-                    f"{''.join(vocabulary.characters)!r} of the model; leave the line out."
-                )
+            if vocabulary is not None:
+                _check_letters(row.text, vocabulary)
         except ValueError as error:
             faults.append(f"line {number}: {error}")
             continue
         if row_language == "en" and _may_be_damaged(columns["text"], read_language(columns)):
             changed_texts[number] = remove_marks(columns["text"])
-        # Names must be unique, but segments of one file have the same default name.
-        if row.name in names and row.start is not None:
-            row = row._replace(name=f"{row.name}@{row.start:g}")
-        while row.name in names:
-            row = row._replace(name=f"{row.name}:{number}")
+        if row.name in names:
+            row = _rename_duplicate(row, number, names)
         names.add(row.name)
         if speakers is not None and columns.get("speaker"):
             speakers[row.name] = str(columns["speaker"])
@@ -120,18 +115,10 @@ def read(
             audio = columns["audio"]
             groups[len(rows)] = (str(columns.get("speaker") or audio), audio, row.name)
         rows.append(row)
-    if not rows and not faults:
-        raise ManifestError(f"{path}: holds no usable line; add an audio path and a text.")
-    if skipped is not None:
-        skipped += [f"{path}, {fault}" for fault in faults]
-        if not rows:
-            raise ManifestError(f"{_join_faults(path, faults)} The list holds no usable line.")
-    # Lines without a text are among the faults, but are no error if they are the only ones.
-    elif not rows or len(faults) > len(untranscribed):
-        raise ManifestError(_join_faults(path, faults))
-    else:
-        tell_untranscribed(path, untranscribed)
+
+    _report_faults(path, faults, untranscribed, skipped, has_rows=bool(rows))
     english_rules.log_changes(path, changed_texts)
+
     if split_by == "texts":
         splits = [_choose_split(rows[index].text, split_seed) for index in groups]
     else:
@@ -141,6 +128,59 @@ def read(
     if unsplit is not None:
         unsplit += [rows[index].name for index in groups]
     return rows
+
+
+def _check_letters(text: str, vocabulary: Vocabulary) -> None:
+    """Raises `ValueError` if a normalized text has a character that the model cannot output."""
+    if unknown := vocabulary.unknown(text):
+        raise ValueError(
+            f"`text` has {unknown!r}, which is none of the letters "
+            f"{''.join(vocabulary.characters)!r} of the model; leave the line out."
+        )
+
+
+def _rename_duplicate(row: Row, line_number: int, taken_names: set[str]) -> Row:
+    """Makes a row's name unique, by appending its start time and, if need be, its line number.
+
+    Segments of one file have the same default name. A second "a.wav" that starts at 2.5 s becomes
+    "a.wav@2.5"; without a start, in line 7, it becomes "a.wav:7".
+    """
+    name = row.name
+    if row.start is not None:
+        name = f"{name}@{row.start:g}"
+    while name in taken_names:
+        name = f"{name}:{line_number}"
+    return row._replace(name=name)
+
+
+def _report_faults(
+    path: pathlib.Path,
+    faults: Sequence[str],
+    untranscribed: Sequence[int],
+    skipped: list[str] | None,
+    *,
+    has_rows: bool,
+) -> None:
+    """Raises `ManifestError` for a manifest's unusable lines, or adds them to `skipped`.
+
+    Args:
+        path: the manifest.
+        faults: a message for each unusable line, including those without a text.
+        untranscribed: the numbers of the lines without a text. These alone only cause a notice.
+        skipped: receives the messages, if the caller skips unusable lines; otherwise None.
+        has_rows: whether any line is usable. If none is, that is always an error.
+    """
+    if not has_rows and not faults:
+        raise ManifestError(f"{path}: holds no usable line; add an audio path and a text.")
+    if skipped is not None:
+        skipped += [f"{path}, {fault}" for fault in faults]
+        if not has_rows:
+            raise ManifestError(f"{_join_faults(path, faults)} The list holds no usable line.")
+        return
+    has_other_faults = len(faults) > len(untranscribed)
+    if not has_rows or has_other_faults:
+        raise ManifestError(_join_faults(path, faults))
+    tell_untranscribed(path, untranscribed)
 
 
 def find_language(path: str | os.PathLike[str], rules: TableRules = CURRENT_RULES) -> str | None:
@@ -164,16 +204,23 @@ def read_language(columns: Columns) -> str:
 
 
 def choose_language(columns: Columns, language: str) -> str:
-    """Returns the language of a line in a manifest that is read as `language`."""
-    return (read_language(columns) or language) if language == MIXED else language
+    """Returns a line's language: the manifest's `language`, or its own if that is `MIXED`."""
+    if language != MIXED:
+        return language
+    return read_language(columns) or MIXED
 
 
 def _may_be_damaged(text: str, stated_language: str) -> bool:
-    """Whether English normalization may corrupt a text that is not labeled as English."""
+    """Whether English normalization may corrupt a text that is not labeled as English.
+
+    `stated_language` is the code in the line's column ``language``, or empty. With a code, any
+    difference from that language's normalization counts, such as digits spelled in English. Without
+    one, only changed letters count, as in "schön" to "schon".
+    """
     if stated_language == "en":
         return False
     text = remove_marks(text)
-    if stated_language:  # English words for its digits are wrong too
+    if stated_language:
         return normalize(text) != normalize(text, language=stated_language)
     return english_rules.loses_letters(text)
 
@@ -287,34 +334,42 @@ def _parse_channel(value: Any) -> int | None:
 
 def _choose_split(text: str, seed: int) -> str:
     """Train, dev or test with probability 0.8, 0.1, 0.1, by a hash of the text."""
-    tenth = _hash(seed, text) * 10 >> 64  # uniform in 0..9
+    tenth = 10 * _hash(seed, text) // 2**64  # the hash has 64 bits, so this is uniform in 0..9
     return {0: "test", 1: "dev"}.get(tenth, "train")
 
 
 def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
-    """The split of each line: about a fifth is held out, in whole groups, smallest first.
+    """Returns the split of each line; about a fifth is held out, half for test and half for dev.
 
-    A line is given by the names of its groups, coarsest first: speaker, file, utterance. The
-    coarsest kind with three or more groups decides. The largest group is always trained on.
+    Each line is given as (speaker, file, utterance name). Lines are grouped by the first of these
+    fields that has at least three distinct values. Whole groups are held out, the smallest first,
+    so that no held-out speaker or file occurs in training. The largest group is always trained on.
+    Of three speakers with 6, 2 and 2 lines, one of the last two gives the test and the dev line.
     """
     splits = ["train"] * len(lines)
     if len(lines) < 3:
         return splits
-    names = next(names for names in zip(*lines, strict=True) if len(set(names)) > 2)
-    sizes = collections.Counter(names)
-    # Small groups come first. The hashes shuffle groups of equal size, and each group's lines.
-    order = sorted(
-        range(len(lines)),
-        key=lambda i: (sizes[names[i]], _hash(seed, names[i]), _hash(seed, lines[i][-1])),
-    )
+    fields = zip(*lines, strict=True)  # all speakers, all files, all utterance names
+    group_of_line = next(values for values in fields if len(set(values)) >= 3)
+    group_sizes = collections.Counter(group_of_line)
+
+    def sort_key(index: int) -> tuple[int, int, int]:
+        """Puts small groups first; hashes shuffle groups of equal size, and each group's lines."""
+        group, utterance_name = group_of_line[index], lines[index][-1]
+        return group_sizes[group], _hash(seed, group), _hash(seed, utterance_name)
+
+    order = sorted(range(len(lines)), key=sort_key)
+    sorted_groups = [group_of_line[index] for index in order]
+
     num_held_out = max(2, len(lines) // 5)  # at least one line each for dev and test
     # Extend the held-out part to the end of its last group, but never into the largest group.
     while (
-        names[order[num_held_out]] == names[order[num_held_out - 1]]
+        sorted_groups[num_held_out] == sorted_groups[num_held_out - 1]
         and num_held_out < len(lines) - 1
     ):
         num_held_out += 1
-    num_held_out = min(num_held_out, len(lines) - sizes[names[order[-1]]])
+    largest_group = sorted_groups[-1]
+    num_held_out = min(num_held_out, len(lines) - group_sizes[largest_group])
     for rank, index in enumerate(order[:num_held_out]):
         splits[index] = "test" if rank < num_held_out // 2 else "dev"
     return splits

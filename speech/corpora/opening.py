@@ -93,7 +93,8 @@ def open_data(
         # `save` stores this configuration in the model, so a digest replaces the path.
         corpus=private_paths.hide_corpus(os.fspath(source)),
         language=opened.language,
-        # Hashes of the training data, which only a large manifest has cached.
+        # Hashes of the training recordings, by which evaluation later keeps them out of its test
+        # set. They are cached for a large manifest, and otherwise computed here.
         learned=opened.learned or learned.describe(opened.corpus.find_sources()),
     )
     return dataclasses.replace(opened.corpus, data_config=config)

@@ -14,12 +14,16 @@ _LETTERS_PER_WIDE = 2  # a character of Chinese, Japanese or Korean is a syllabl
 def describe_excess(text: str, seconds: float) -> str | None:
     """Returns an error message if `text` is too long to be spoken in `seconds`, else None."""
     max_letters = _MAX_LETTERS_PER_SECOND * (seconds + _CLIPPED_SECONDS)
-    # Nearly all texts are so short that they need no closer look.
-    if len(text) * (1 if text.isascii() else _LETTERS_PER_WIDE) <= max_letters:
+    # A cheap upper bound on the count below settles nearly all texts.
+    upper_bound = len(text) if text.isascii() else _LETTERS_PER_WIDE * len(text)
+    if upper_bound <= max_letters:
         return None
-    # Unicode's letters, combining marks and numbers count; a wide ("W") character counts twice.
-    letters = [x for x in text if unicodedata.category(x)[0] in "LMN"]
-    weights = (_LETTERS_PER_WIDE if unicodedata.east_asian_width(x) == "W" else 1 for x in letters)
-    if sum(weights) <= max_letters:
+    # Only Unicode's letters (L), combining marks (M) and numbers (N) are spoken.
+    letters = [character for character in text if unicodedata.category(character)[0] in "LMN"]
+    weighted_count = 0
+    for letter in letters:
+        is_wide = unicodedata.east_asian_width(letter) == "W"  # a whole syllable, as in Chinese
+        weighted_count += _LETTERS_PER_WIDE if is_wide else 1
+    if weighted_count <= max_letters:
         return None
     return f"nobody speaks the {len(letters)} letters of its text in {seconds:.2f} s"

@@ -60,7 +60,11 @@ class SearchOptions:
                 )
 
     def describe(self) -> str | None:
-        """The search in words; None for greedy search."""
+        """Summarizes the options for a report; None for greedy search.
+
+        An example is "beam of 8, language model 0.3, 0.5 a letter", whose last part is the length
+        reward.
+        """
         words = [] if self.beam == 1 else [f"beam of {self.beam}"]
         if self.language_model is not None:
             words.append(f"language model {self.language_weight:g}")
@@ -89,14 +93,14 @@ class GraphOptions:
     large for the decoding graph."""
 
     def open_run(self, folder: Path, model: "AcousticModel | None" = None) -> "WordSearch":
-        """The search of a finished run.
+        """Loads the graph decoder of a finished hybrid run, and applies these options to it.
 
         Args:
             folder: of the run.
             model: its acoustic model; by default loaded to run in JAX.
 
         Raises:
-            ValueError: if there is none, or an option is out of range.
+            ValueError: if the folder holds no finished run, or an option is out of range.
         """
         from ..graphs.respelling import read_words
         from . import word_search
@@ -172,7 +176,8 @@ class ParakeetOptions:
         ).check()
         if self.bits not in (4, 8, 32):
             raise ValueError(f"`bits` must be 4, 8 or 32, got {self.bits}.")
-        if self.activation_bits not in ((4, 8) if self.bits == 4 else (8,)):
+        allowed_activation_bits = (4, 8) if self.bits == 4 else (8,)
+        if self.activation_bits not in allowed_activation_bits:
             raise ValueError(
                 f"`activation_bits` must be 8, or 4 with weights of 4 bits; got "
                 f"{self.activation_bits} with {self.bits}."

@@ -45,7 +45,10 @@ REACH_SECONDS = 0.008  # search radius around a frame's position: a pitch period
 
 
 def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np.ndarray:
-    """Plays a recording faster or slower at the same pitch.
+    """Plays a recording faster or slower at the same pitch, by WSOLA.
+
+    Overlapping frames are read about ``tempo * hop`` samples apart, and added up `hop` samples
+    apart. Each is shifted by up to `REACH_SECONDS`, so that it is in phase with the one before.
 
     Args:
         waveform: ``[samples]`` float32.
@@ -65,21 +68,27 @@ def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np
     if tempo == 1:
         return waveform
     hop, radius = round(HOP_SECONDS * sample_rate), round(REACH_SECONDS * sample_rate)
-    size, num_samples = 2 * hop, int(len(waveform) / tempo)
+    frame_size = 2 * hop
+    num_samples = int(len(waveform) / tempo)
     # A periodic Hann window, whose copies sum to 1 when they overlap by half.
-    window = (0.5 - 0.5 * np.cos(2 * np.pi * np.arange(size) / size)).astype(np.float32)
+    window = (0.5 - 0.5 * np.cos(2 * np.pi * np.arange(frame_size) / frame_size)).astype(np.float32)
     # Frames start a hop early, so that every sample of the result lies under two windows.
-    recording = np.pad(waveform, (hop + radius, 2 * size + hop + radius))
-    num_frames = -(-num_samples // hop) + 1
+    padded = np.pad(waveform, (hop + radius, 2 * frame_size + hop + radius))
+    num_frames = -(-num_samples // hop) + 1  # the division rounds up
+    search_size = frame_size + 2 * radius
     result = np.zeros((num_frames + 1) * hop, np.float32)
-    start = radius  # in `recording`, of the frame that was cut last
+    read_start = radius  # in `padded`, of the latest frame
     for frame in range(num_frames):
-        if frame:  # WSOLA: cut where the audio best matches the previous frame's continuation
-            first = min(round(frame * hop * tempo), len(recording) - size - 2 * radius)
-            search_region = recording[first : first + size + 2 * radius]
-            continuation = recording[start + hop : start + hop + size]
-            start = first + int(np.argmax(np.correlate(search_region, continuation, "valid")))
-        result[frame * hop : frame * hop + size] += window * recording[start : start + size]
+        if frame > 0:
+            # What follows the previous frame in the input would join it seamlessly. Take the frame
+            # near the nominal position that correlates best with it.
+            continuation = padded[read_start + hop : read_start + hop + frame_size]
+            search_start = min(round(frame * hop * tempo), len(padded) - search_size)
+            search_region = padded[search_start : search_start + search_size]
+            correlations = np.correlate(search_region, continuation, "valid")
+            read_start = search_start + int(np.argmax(correlations))
+        windowed = window * padded[read_start : read_start + frame_size]
+        result[frame * hop : frame * hop + frame_size] += windowed
     return result[hop : hop + num_samples]
 
 
@@ -196,11 +205,14 @@ def spec_augment(
     batch, num_frames, num_filters = features.shape
     time_key, frequency_key = jax.random.split(key)
     lengths = jnp.sum(paddings == 0, axis=1)
-    widths = jnp.minimum(max_time_width, jnp.floor(max_time_fraction * lengths).astype(jnp.int32))
-    time_mask = _draw_masks(time_key, num_time_masks, lengths, widths, num_frames)
-    extents = jnp.full(batch, num_filters)
-    widths = jnp.minimum(max_frequency_width, extents)
-    frequency_mask = _draw_masks(frequency_key, num_frequency_masks, extents, widths, num_filters)
+    max_frames = jnp.floor(max_time_fraction * lengths).astype(jnp.int32)
+    max_frames = jnp.minimum(max_time_width, max_frames)
+    time_mask = _draw_masks(time_key, num_time_masks, lengths, max_frames, num_frames)
+    filter_counts = jnp.full(batch, num_filters)
+    max_filters = jnp.minimum(max_frequency_width, filter_counts)
+    frequency_mask = _draw_masks(
+        frequency_key, num_frequency_masks, filter_counts, max_filters, num_filters
+    )
     masked = time_mask[:, :, None] | frequency_mask[:, None, :]
     return jnp.where(masked & (paddings == 0)[:, :, None], 0, features)
 

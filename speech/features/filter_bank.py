@@ -61,10 +61,8 @@ def build(
     analysis = _analysis_matrix(window, preemphasis)
     nyquist = sample_rate / 2
     high_frequency = nyquist if high_frequency is None else high_frequency
-    # `analysis` has two columns for each frequency bin: its real and imaginary part.
-    filters = _mel_filters(
-        len(analysis[0]) // 2, num_filters, low_frequency, high_frequency, nyquist
-    )
+    num_bins = analysis.shape[1] // 2  # the real parts of all bins, then their imaginary parts
+    filters = _mel_filters(num_bins, num_filters, low_frequency, high_frequency, nyquist)
     return analysis, filters
 
 
@@ -76,11 +74,13 @@ def slaney_filters(frequencies: np.ndarray, num_filters: int, highest: float) ->
         num_filters: triangles, evenly spaced on Slaney's scale from 0 Hz on.
         highest: upper edge of the last filter in Hz, at least 1,000.
     """
-    # The scale has 3 mels for 200 Hz up to 1 kHz, and from there 27 for each factor of 6.4.
-    mels = np.linspace(0, 15 + 27 * math.log(highest / 1000, 6.4), num_filters + 2)
-    edges = np.where(mels < 15, 200 * mels / 3, 1000 * 6.4 ** ((mels - 15) / 27))
+    # Slaney's scale is linear up to 1 kHz, which is 15 mels, with 3 mels per 200 Hz. Above, it is
+    # logarithmic, with 27 mels for each factor of 6.4.
+    highest_mel = 15 + 27 * math.log(highest / 1000, 6.4)
+    mels = np.linspace(0, highest_mel, num_filters + 2)
+    edges = np.where(mels < 15, 200 * mels / 3, 1000 * 6.4 ** ((mels - 15) / 27))  # in Hz
     # A triangle reaches from one neighbor's peak to the other's.
-    low, middle, high = (edges[k : k + num_filters] for k in range(3))
+    low, middle, high = edges[:-2], edges[1:-1], edges[2:]
     rising = (frequencies[:, None] - low) / (middle - low)
     falling = (high - frequencies[:, None]) / (high - middle)
     # The last factor gives every triangle the same area.
@@ -89,16 +89,21 @@ def slaney_filters(frequencies: np.ndarray, num_filters: int, highest: float) ->
 
 @lru_cache
 def _analysis_matrix(window: int, preemphasis: float) -> np.ndarray:
-    """Mean removal, pre-emphasis, Povey's window and Fourier transform, ``[window, 2 * bins]``."""
+    """Folds mean removal, pre-emphasis, Povey's window and the Fourier transform into one matrix.
+
+    For a frame of `window` samples, ``frame @ matrix`` is the real parts of its spectrum followed
+    by the imaginary parts. A window of 200 samples is padded to 256, which gives 128 bins and a
+    matrix ``[200, 256]``.
+    """
     remove_mean = np.eye(window) - 1 / window
     emphasize = np.eye(window) - preemphasis * np.eye(window, k=-1)
     emphasize[0, 0] -= preemphasis  # the frame's first sample is its own predecessor
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / (window - 1))
     # Povey's window is the Hann window to the power 0.85.
-    prepared = hann[:, None] ** 0.85 * (emphasize @ remove_mean)
+    preprocess = hann[:, None] ** 0.85 * (emphasize @ remove_mean)  # [sample out, sample in]
     transform_size = 1 << (window - 1).bit_length()  # the next power of two
-    # Kaldi's filters leave out the bin at half the sample rate.
-    spectrum = np.fft.rfft(prepared, transform_size, axis=0)[:-1].T
+    spectrum = np.fft.rfft(preprocess, transform_size, axis=0)  # [bins + 1, sample in]
+    spectrum = spectrum[:-1].T  # Kaldi's filters leave out the bin at half the sample rate.
     return np.concatenate([spectrum.real, spectrum.imag], axis=1)
 
 
@@ -107,10 +112,12 @@ def _mel_filters(
     num_bins: int, num_filters: int, low_frequency: float, high_frequency: float, nyquist: float
 ) -> np.ndarray:
     """Triangles of equal width on the mel scale, ``[num_bins, num_filters]``."""
-    bins = _mel(np.arange(num_bins) * nyquist / num_bins)[:, None]
+    bin_mels = _mel(np.arange(num_bins) * nyquist / num_bins)
     edges = np.linspace(_mel(low_frequency), _mel(high_frequency), num_filters + 2)
-    width = edges[1] - edges[0]
-    return np.maximum(0, 1 - np.abs(bins - edges[None, 1:-1]) / width)
+    # A filter is 1 at its peak, and falls to 0 at the peaks of its neighbors.
+    peaks, spacing = edges[1:-1], edges[1] - edges[0]
+    distances = np.abs(bin_mels[:, None] - peaks[None, :])
+    return np.maximum(0, 1 - distances / spacing)
 
 
 def _mel(frequency: float | np.ndarray) -> np.ndarray:

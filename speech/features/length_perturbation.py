@@ -64,7 +64,7 @@ def drop_and_insert(
         insert_probability: that a recording gets insertions; p_p.
         insert_fraction: share of the remaining frames that an insertion follows; r_p.
         insert_run: frames of the longest insertion; T_p.
-        min_frames: ``[batch]``, at min_kept 1 (the default); a recording that would be left shorter
+        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
             gets no deletions.
 
     Returns:
@@ -131,7 +131,7 @@ def length_perturb(
         insert_fraction: frames followed by an insertion, per frame left, in [0, 1].
         insert_run: frames of an insertion; 0 inserts nothing.
         probability: of perturbing a recording at all.
-        min_frames: ``[batch]``, at min_kept 1 (the default); a recording that would be left shorter
+        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
             gets no deletions.
         with_replacement: allow repeated draws of a frame; deletions then coincide, insertions add.
         drawn_runs: draw the length of each run uniformly from 1 to `drop_run` or `insert_run`.
@@ -168,10 +168,12 @@ def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False)
         >>> round(lost_share(0.1, 7), 2), round(lost_share(0.03, 7, drawn_runs=True), 2)
         (0.52, 0.11)
     """
-    # A frame is kept unless a run that starts d frames before it is longer than d.
+    # A frame is deleted if a run starts d frames before it and is longer than d, for any d.
     distances = np.arange(drop_run)
+    # P(length > d), for lengths that are uniform in 1..drop_run, or else always drop_run.
     reach_probabilities = 1 - distances / drop_run if drawn_runs else np.ones(drop_run)
-    return float(1 - np.prod(1 - drop_fraction * reach_probabilities))
+    survival_probability = np.prod(1 - drop_fraction * reach_probabilities)
+    return float(1 - survival_probability)
 
 
 def _keep(
@@ -184,13 +186,23 @@ def _keep(
     with_replacement: bool = False,
     drawn_runs: bool = True,
 ) -> jax.Array:
-    """Marks the `valid` frames ``[batch, frames]`` that survive deletions in the chosen rows."""
-    if not run:  # XLA would not see that empty runs delete nothing, and would sort for them.
+    """Draws random deletions, and returns the mask ``[batch, frames]`` of the surviving frames.
+
+    Args:
+        key: random key.
+        valid: ``[batch, frames]``, true at frames that are not padding.
+        is_chosen: ``[batch]``, the recordings that get deletions.
+        fraction: share of a recording's frames that each start a deletion.
+        run: frames of a deletion.
+        min_frames: ``[batch]``; a recording that would be left shorter keeps all its frames.
+        with_replacement: whether a frame may be drawn as a start more than once.
+        drawn_runs: whether each deletion has a random length from 1 to `run` instead.
+    """
+    if run == 0:  # XLA would not see that nothing is deleted, and would still sort to draw starts.
         return valid
-    # `fraction` of the frames each start a deletion of `run` frames, or of 1 to `run` with
-    # `drawn_runs`. A recording that would keep fewer than `min_frames` keeps all its frames.
     starts = _draw(key, valid, is_chosen, fraction, with_replacement)
-    kept = valid & ~_mark_runs(starts, _run_lengths(key, run, valid.shape, drawn_runs))
+    run_lengths = _run_lengths(key, run, valid.shape, drawn_runs)
+    kept = valid & ~_mark_runs(starts, run_lengths)
     min_kept = 1 if min_frames is None else jnp.maximum(min_frames, 1)
     is_long_enough = jnp.sum(kept, axis=1) >= min_kept
     return jnp.where(is_long_enough[:, None], kept, valid)
@@ -206,17 +218,36 @@ def _insert(
     with_replacement: bool = False,
     drawn_runs: bool = True,
 ) -> tuple[jax.Array, jax.Array]:
-    """Returns the `kept` frames and their paddings, with runs of zeros in the chosen rows."""
+    """Removes the frames that are not `kept`, and inserts runs of zeros after random others.
+
+    Args:
+        key: random key.
+        features: ``[batch, frames, size]``.
+        kept: ``[batch, frames]``, false at padded and deleted frames.
+        is_chosen: ``[batch]``, the recordings that get insertions.
+        fraction: share of the kept frames that are each followed by an insertion.
+        run: frames of an insertion.
+        with_replacement: whether a frame may be drawn, and so followed, more than once.
+        drawn_runs: whether each insertion has a random length from 1 to `run` instead.
+
+    Returns:
+        The features ``[batch, longer, size]`` and their paddings ``[batch, longer]``.
+    """
     num_runs = _draw(key, kept, is_chosen, fraction, with_replacement)  # after each frame
     num_zeros = num_runs * _run_lengths(key, run, kept.shape, drawn_runs)
     num_frames = kept.shape[1]
     # The static output length: no frame is dropped, and every possible insertion has `run` frames.
-    longest = num_frames + int(_counts(fraction, num_frames)[-1]) * run
-    return _gather(features, jnp.where(kept, 1 + num_zeros, 0), longest)
+    max_insertions = int(_counts(fraction, num_frames)[-1])
+    output_length = num_frames + max_insertions * run
+    slots_per_frame = jnp.where(kept, 1 + num_zeros, 0)  # the frame itself, and the zeros after it
+    return _gather(features, slots_per_frame, output_length)
 
 
 def _run_lengths(key: jax.Array, run: int, shape: tuple[int, ...], is_drawn: bool) -> jax.Array:
-    """The length of the run that each frame would start, ``[batch, frames]``."""
+    """Returns the length of the run that each frame would start, for `shape` ``[batch, frames]``.
+
+    It is uniform from 1 to `run` if `is_drawn`, and otherwise always `run`.
+    """
     if not is_drawn or not run:
         return jnp.full(shape, run, jnp.int32)
     # A derived key, since the caller also draws the runs' positions from `key`.
@@ -241,46 +272,79 @@ def _draw(
     counts = jnp.where(is_chosen, jnp.asarray(draws_by_length)[lengths], 0)
     if not with_replacement:
         return draw_subset(key, candidates, counts).astype(jnp.int32)
-    # Shapes must be static: every row makes the most draws possible, and uses its first `counts`. A
-    # draw is a rank among the row's candidates.
-    uniforms = draw_uniform(key, (candidates.shape[0], int(draws_by_length[-1])))
-    ranks = jnp.minimum(jnp.floor(uniforms * lengths[:, None]), lengths[:, None] - 1)
-    is_used = jnp.arange(uniforms.shape[1])[None] < counts[:, None]
-    # Count the draws of each rank, then look them up for each candidate.
-    zeros = jnp.zeros(candidates.shape[1], jnp.int32)
-    draws_by_rank = per_example(  # a `vmap` over the batch
-        lambda rank, used: zeros.at[rank].add(used), ranks.astype(jnp.int32), is_used
+    max_draws = int(draws_by_length[-1])
+    return _draw_with_replacement(key, candidates, lengths, counts, max_draws)
+
+
+def _draw_with_replacement(
+    key: jax.Array,
+    candidates: jax.Array,
+    num_candidates: jax.Array,
+    num_draws: jax.Array,
+    max_draws: int,
+) -> jax.Array:
+    """Draws candidate frames with replacement; returns how often each frame was drawn.
+
+    A draw is a rank among a row's candidates. With the candidates [1, 0, 1, 1], drawing the ranks
+    1, 1 and 2 gives [0, 0, 2, 1].
+
+    Args:
+        key: random key.
+        candidates: ``[batch, frames]``, true at the frames to draw from.
+        num_candidates: ``[batch]``, their number in each row.
+        num_draws: ``[batch]``, the draws of each row.
+        max_draws: a static upper bound of `num_draws`.
+    """
+    batch, num_frames = candidates.shape
+    # Shapes must be static: every row makes `max_draws` draws, and uses its first `num_draws`.
+    uniforms = draw_uniform(key, (batch, max_draws))
+    drawn_ranks = jnp.floor(uniforms * num_candidates[:, None])
+    drawn_ranks = jnp.minimum(drawn_ranks, num_candidates[:, None] - 1)  # in case of rounding up
+    is_used = jnp.arange(max_draws)[None] < num_draws[:, None]
+    # A histogram of each row's ranks; `per_example` is a `vmap` over the batch.
+    zeros = jnp.zeros(num_frames, jnp.int32)
+    draws_by_rank = per_example(
+        lambda ranks, used: zeros.at[ranks].add(used), drawn_ranks.astype(jnp.int32), is_used
     )
-    rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
-    return jnp.where(candidates, jnp.take_along_axis(draws_by_rank, rank, axis=1), 0)
+    rank_of_frame = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
+    return jnp.where(candidates, jnp.take_along_axis(draws_by_rank, rank_of_frame, axis=1), 0)
 
 
 def _counts(fraction: float, num_frames: int) -> np.ndarray:
-    """Returns the number of frames to draw for each recording length, ``[num_frames + 1]``.
+    """Tabulates ``fraction * length``, rounded half up, for each length from 0 to `num_frames`.
 
-    A table, as the same product rounded on the device could exceed the static bound.
+    An entry is the number of frames to draw from a recording of that length, and the last entry
+    sizes the output. On the device, float32 rounding could give a count that exceeds that size.
     """
     return np.floor(fraction * np.arange(num_frames + 1) + 0.5).astype(np.int32)
 
 
 def _mark_runs(starts: jax.Array, runs: jax.Array) -> jax.Array:
-    """Marks the frames in the runs that begin at `starts`; all three are ``[batch, frames]``."""
+    """Returns the mask of the frames that lie in any run; all arrays are ``[batch, frames]``.
+
+    A run of ``runs[t]`` frames begins wherever ``starts[t] > 0``. The starts [0, 1, 0, 0] with runs
+    of 2 frames give the mask [0, 1, 1, 0].
+    """
     frames = jnp.arange(starts.shape[1])[None]
     ends = jnp.where(starts > 0, frames + runs, 0)
-    return frames < jax.lax.cummax(ends, axis=1)
+    farthest_end = jax.lax.cummax(ends, axis=1)  # of the runs that have begun by each frame
+    return frames < farthest_end
 
 
 def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Array, jax.Array]:
     """Builds `size` output frames and their paddings; input frame t fills ``repeats[t]`` slots.
 
-    The first slot holds the frame and the others zeros; a frame with no slot is dropped.
+    The first slot holds the frame and the others zeros; a frame with no slot is dropped. The frames
+    [a, b, c] with `repeats` [2, 0, 1] and `size` 4 give [a, 0, c, 0], with paddings [0, 0, 0, 1].
+    `features` are ``[batch, frames, channels]``, and `repeats` ``[batch, frames]``.
     """
     ends = jnp.cumsum(repeats, axis=1)
     slots = jnp.arange(size)
     # Each slot belongs to the first input frame whose slots end after it.
     sources = jax.vmap(partial(jnp.searchsorted, v=slots, side="right"))(ends)
     sources = jnp.minimum(sources, features.shape[1] - 1)  # beyond the end: padding
-    is_first_slot = jnp.take_along_axis(ends - repeats, sources, axis=1) == slots[None]
+    first_slots = ends - repeats
+    is_first_slot = jnp.take_along_axis(first_slots, sources, axis=1) == slots[None]
     valid = slots[None] < ends[:, -1:]
     taken = jnp.take_along_axis(features, sources[:, :, None], axis=1)
     result = jnp.where((is_first_slot & valid)[:, :, None], taken, 0)

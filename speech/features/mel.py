@@ -265,6 +265,7 @@ def deltas_inside(features: jax.Array) -> jax.Array:
     The shapes are ``[..., REACH + frames + REACH, size] -> [..., frames, 3 * size]``.
     """
     num_frames = features.shape[-2] - 2 * REACH
+    static = features[..., REACH : REACH + num_frames, :]  # the inner frames themselves
     second_delta_filter = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
 
     def correlate(taps: np.ndarray) -> jax.Array:
@@ -277,7 +278,6 @@ def deltas_inside(features: jax.Array) -> jax.Array:
         )
         return sum(parts, start=jnp.zeros_like(static))
 
-    static = features[..., REACH : REACH + num_frames, :]
     return jnp.concatenate(
         [static, correlate(DELTA_FILTER), correlate(second_delta_filter)], axis=-1
     )
@@ -287,6 +287,8 @@ def stack_frames(
     features: jax.Array, paddings: jax.Array, *, stack: int = STACK, skip: int = STACK
 ) -> tuple[jax.Array, jax.Array]:
     """Joins ``stack`` consecutive frames into one and keeps every ``skip``-th of these.
+
+    With both at 2, the frames a, b, c become (a, b) and (c, 0).
 
     Args:
         features: ``[..., frames, size]``.
@@ -326,9 +328,11 @@ def _frames(waveform: jax.Array, window: int, hop: int, num_frames: int) -> jax.
     """Cuts ``[..., samples]`` into frames ``[..., num_frames, window]``, `hop` samples apart.
 
     The waveform is reshaped to blocks of one hop. Frame t is the blocks t, t + 1, ... side by side,
-    cut to `window` samples, so slices suffice and nothing is gathered by index.
+    cut to `window` samples, so slices suffice and nothing is gathered by index. With a window of 3
+    and a hop of 2, the samples 0 to 4 form the blocks [0, 1], [2, 3] and [4, padding], and the
+    frames [0, 1, 2] and [2, 3, 4].
     """
-    blocks_per_frame = -(-window // hop)
+    blocks_per_frame = -(-window // hop)  # the division rounds up
     num_blocks = num_frames - 1 + blocks_per_frame
     missing = max(0, num_blocks * hop - waveform.shape[-1])
     edges = [(0, 0)] * (waveform.ndim - 1) + [(0, missing)]

@@ -37,6 +37,12 @@ def draw_subset(key: jax.Array, candidates: jax.Array, counts: jax.Array) -> jax
 
 
 def draw_uniform(key: jax.Array, shape: tuple[int, int]) -> jax.Array:
-    """Uniform values in [0, 1), ``[batch, size]``; growing `size` keeps each row's prefix."""
-    # JAX's generator counts elements in their order in memory: the axis that grows goes first.
-    return jax.random.uniform(key, shape[::-1]).T
+    """Draws uniform values in [0, 1) of the shape ``[batch, size]``, independently of padding.
+
+    With the same key and batch, the result for a size of 5 begins with the 3 columns of the result
+    for a size of 3.
+    """
+    batch, size = shape
+    # JAX derives each value from its row-major index. With `size` as the leading axis, a larger
+    # size only appends indices, and leaves the earlier ones unchanged.
+    return jax.random.uniform(key, (size, batch)).T

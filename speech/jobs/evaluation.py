@@ -127,9 +127,11 @@ def evaluate_reader(
         timed: whether the result has a real-time factor, which includes any compilation.
         written: the English references that have numerals, as they are written, by their index.
     """
-    return _evaluate(
-        lambda part: read([x.waveform for x in part]), utterances, written, timed=timed
-    )
+
+    def transcribe_part(part: list[Utterance]) -> list[Transcript]:
+        return read([utterance.waveform for utterance in part])
+
+    return _evaluate(transcribe_part, utterances, written, timed=timed)
 
 
 def score(
@@ -152,20 +154,26 @@ def score(
 def _evaluate(
     read: _Read, utterances: Sequence[Utterance], written: Mapping[int, str] | None, *, timed: bool
 ) -> Evaluation:
-    """Decodes utterances from short to long, `PART_MINUTES` at a time, and scores them."""
+    """Transcribes utterances with `read`, and scores them; `evaluate_reader` has the arguments.
+
+    Sorting by length keeps padding small. Only `PART_MINUTES` of audio are loaded at a time, which
+    bounds the memory. The transcripts are returned in the order of `utterances`.
+    """
     if not len(utterances):
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):
         utterances = Utterances.of(utterances)
     by_length = np.argsort(utterances.seconds, kind="stable")
     minutes = np.cumsum(utterances.seconds[by_length]) / 60  # running total
-    transcripts: dict[int, Transcript] = {}
+    # A new part begins wherever the total passes a multiple of `PART_MINUTES`.
+    part_numbers = minutes // PART_MINUTES
+    part_starts = np.flatnonzero(np.diff(part_numbers)) + 1
+    transcripts: dict[int, Transcript] = {}  # by the index of the utterance
     compute_seconds = 0.0
     # The progress bar is shown only for more than one part.
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
     with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as progress_bar:
-        # A new part begins wherever the total passes a multiple of `PART_MINUTES`.
-        for part in np.split(by_length, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
+        for part in np.split(by_length, part_starts):
             loaded = [utterances[int(index)] for index in part]
             start = time.perf_counter()
             decoded = read(loaded)

@@ -115,7 +115,7 @@ class LanguageModel(nn.Module):
         hidden = self.embedding(tokens)
         states = []
         for lstm, (h, c) in zip(self.lstm_layers, state, strict=True):
-            # States are batch-first, so that a decoder can select rows; layers take batch second.
+            # A decoder keeps [batch, size] to select rows; the layer needs an axis of 1 direction.
             hidden, (h, c) = lstm.step(hidden, (h[None], c[None]))
             states.append((h[0], c[0]))
         return self.output(hidden), tuple(states)

@@ -59,7 +59,7 @@ class Embedding(nn.Module):
         initializer = nn.initializers.variance_scaling(1.0, "fan_in", "normal", out_axis=0)
         embedding = self.param("embedding", initializer, (self.number, self.features))
         if isinstance(embedding, Quantized) and embedding.scale.size > 1:
-            # An integer matmul needs one scale for all its terms.
+            # The next layer's integer matmul needs a single scale for its whole input.
             embedding = dequantize(embedding)
         return take(embedding, indices, name=site_name(self, "embedding"))
 
@@ -79,7 +79,10 @@ class LookAhead(nn.Module):
 
     @nn.compact
     def __call__(self, x: jax.Array, past: jax.Array, *, is_last: bool) -> tuple[jax.Array, ...]:
-        """Outputs the frames whose look-ahead is available.
+        """Computes y_t = x_t + sum_k w_k x_{t + k}, k = 0..frames, for one chunk of a stream.
+
+        The last `frames` frames lack their future, so they are buffered for the next call. With a
+        look-ahead of 2, a first chunk of 5 frames gives 3 outputs, and a second one gives 5.
 
         Args:
             x: ``[batch, time, size]``, zero at padded frames.
@@ -87,7 +90,8 @@ class LookAhead(nn.Module):
             is_last: pad with zeros and flush the buffer.
 
         Returns:
-            ``[batch, waiting + time - frames, size]``, or all if `is_last`, and the new buffer.
+            The outputs for the frames of `past` and `x`, without the last `frames` unless
+            `is_last`; and the new buffer, ``[batch, frames, size]``.
         """
         initializer = nn.initializers.zeros
         weights = self.param("weights", initializer, (self.frames + 1, x.shape[-1]))

@@ -33,6 +33,7 @@ from ...core.quantization.in_layers.sites import (
 )
 from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
+from ...core.quantization.quantizer import Params, Quantizer
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
 from .bound_aware import shares_codes
 from .layers import dropout, zero_padding
@@ -105,19 +106,14 @@ class LSTM(nn.Module):
         else:
             native = functools.partial(native_recurrence.run, quantizer=quantizer)
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
-        # Quantizers expect [time, directions, batch, size]; every frame counts as a batch of 1.
+        # A quantizer expects one step's state [directions, batch, size]. Here each frame of each
+        # recording is such a step, with a batch of 1.
         frames = hidden.reshape(-1, self.directions, 1, self.size)
         # Only in a calibration pass: records clipping thresholds for these hidden states.
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
-        if quantizer is None or not self.returns_codes or not shares_codes(self.policy):
-            return zero_padding(_merge(hidden), paddings), last
-        # The next layer gets the same quantized values as the recurrence has read.
-        quantized = quantize_frames(quantizer, clips, frames)
-        codes = zero_padding(_merge(quantized.codes.reshape(hidden.shape)), paddings)
-        scale = quantized.scale
-        if scale.ndim:  # one for each direction, which are the halves of the outputs
-            scale = jnp.broadcast_to(scale.reshape(-1), (self.directions,))
-        return quantized.replace(codes, scale), last
+        if quantizer is not None and self.returns_codes and shares_codes(self.policy):
+            return _quantize_outputs(frames, quantizer, clips, paddings, hidden.shape), last
+        return zero_padding(_merge(hidden), paddings), last
 
     def step(self, inputs: Tensor, state: LSTMState) -> tuple[Tensor, LSTMState]:
         """Advances a unidirectional layer by one frame.
@@ -167,6 +163,7 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
         return jnp.stack(products, axis=2)
 
     def side_by_side(matrices: jax.Array) -> jax.Array:
+        """``[directions, in, columns] -> [in, directions * columns]``."""
         return jnp.moveaxis(matrices, 0, 1).reshape(-1, directions * num_columns)
 
     joined = map_codes(side_by_side, kernel)
@@ -185,9 +182,40 @@ def _scan(projected, recurrent, lengths, state, clips, *, quantizer, name):
     backward: `flip_second` reverses its first `lengths` frames before `lstm_scan`, and again after
     it. `quantizer` and `clips` are the hidden state's; `name` is the path of `recurrent`.
     """
-    frames = jnp.moveaxis(flip_second(projected, lengths), 0, 2)
-    hidden, last = lstm_scan(frames, recurrent, state, clips, quantizer, name)
-    return flip_second(jnp.moveaxis(hidden, 2, 0), lengths), last
+    flipped = flip_second(projected, lengths)
+    time_major = jnp.moveaxis(flipped, 0, 2)  # [time, directions, batch, 4 size]
+    hidden, last_state = lstm_scan(time_major, recurrent, state, clips, quantizer, name)
+    batch_major = jnp.moveaxis(hidden, 2, 0)  # [batch, time, directions, size]
+    return flip_second(batch_major, lengths), last_state
+
+
+def _quantize_outputs(
+    frames: jax.Array,
+    quantizer: Quantizer,
+    clips: Params,
+    paddings: jax.Array,
+    hidden_shape: tuple[int, ...],
+) -> Quantized:
+    """Quantizes the hidden states for the next layer, to the values that the recurrence has read.
+
+    Args:
+        frames: the float hidden states, ``[batch * time, directions, 1, size]``.
+        quantizer: the one that the recurrence applied to them.
+        clips: its clipping thresholds.
+        paddings: ``[batch, time]``, 1 at padded frames.
+        hidden_shape: ``(batch, time, directions, size)``.
+
+    Returns:
+        ``[batch, time, directions * size]``, zero at padded frames.
+    """
+    _, _, directions, _ = hidden_shape
+    quantized = quantize_frames(quantizer, clips, frames)
+    codes = _merge(quantized.codes.reshape(hidden_shape))
+    codes = zero_padding(codes, paddings)
+    scale = quantized.scale
+    if scale.ndim > 0:  # one scale for each direction's part of the last axis
+        scale = jnp.broadcast_to(scale.reshape(-1), (directions,))
+    return quantized.replace(codes, scale)
 
 
 def _merge(hidden: jax.Array) -> jax.Array:
@@ -202,16 +230,19 @@ def _flatten_frames(hidden: jax.Array) -> jax.Array:
 
 
 def _per_gate(initializer: Callable) -> Callable:
-    """Initializes ``[directions, size, 4 size]`` gate by gate.
+    """Makes an initializer of ``[directions, size, 4 size]`` from one of square matrices.
 
-    Sequentially: jaxlib 0.10 hangs on two cores if several layers each factorize a matrix batch.
+    Each of the four gates of each direction gets its own ``[size, size]`` block, so that each block
+    can be orthogonal. It uses `lax.map`, not `vmap`: jaxlib 0.10 hangs on two cores if several
+    layers each run a batched QR factorization.
     """
 
     def initialize(key, shape, dtype=jnp.float32):
         directions, size, _ = shape
         keys = jax.random.split(key, 4 * directions)
         gates = jax.lax.map(lambda key: initializer(key, (size, size), dtype), keys)
-        return jnp.moveaxis(gates.reshape(directions, 4, size, size), 1, 2).reshape(shape)
+        gates = gates.reshape(directions, 4, size, size)
+        return jnp.moveaxis(gates, 1, 2).reshape(shape)  # the gates side by side
 
     return initialize
 
@@ -219,5 +250,5 @@ def _per_gate(initializer: Callable) -> Callable:
 def _forget_bias(key, shape, dtype=jnp.float32):
     """Zeros, and ones for the forget gate, so that cells remember at the start."""
     del key
-    size = shape[-1] // 4
+    size = shape[-1] // 4  # of each gate; their order is input, forget, candidate, output
     return jnp.zeros(shape, dtype).at[..., size : 2 * size].set(1)

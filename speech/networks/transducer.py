@@ -91,7 +91,9 @@ class Transducer(nn.Module):
             )
             for layer in range(1, config.encoder_layers + 1)
         ]
-        if config.lookahead and any(has_bounded_input(self.policy, x) for x in self.encoder_layers):
+        if config.lookahead and any(
+            has_bounded_input(self.policy, lstm) for lstm in self.encoder_layers
+        ):
             raise ValueError(
                 "`quantize` must not fix the clips of inputs in an encoder with a look-ahead, "
                 "whose sums have no bound; choose int4_pact or int4_paper."
@@ -186,6 +188,7 @@ class Transducer(nn.Module):
             )
 
         def halve_frame_rate(hidden, paddings):
+            """Concatenates frames in pairs; only the last chunk may end within a pair."""
             if not is_last and hidden.shape[1] % 2:
                 raise ValueError(
                     "`features` must not end within a pair of frames of the encoder, got "
@@ -193,8 +196,9 @@ class Transducer(nn.Module):
                 )
             return join_pairs(hidden, paddings)
 
-        # The last frame of an odd length is joined with a padded one.
-        hidden, last_states, lookahead_buffers = layers.zero_padding(features, paddings), [], []
+        # Padded frames must be zero, since the last frame of an odd length is paired with one.
+        hidden = layers.zero_padding(features, paddings)
+        last_states, lookahead_buffers = [], []
         # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
         if 0 in self.config.reduce_after:
             hidden, paddings = halve_frame_rate(hidden, paddings)
@@ -206,14 +210,14 @@ class Transducer(nn.Module):
             )
             last_states.append(last_state)
             if self.lookaheads:
-                # The look-ahead sums floats. `hidden` is float already, since an LSTM before a
-                # look-ahead returns no codes; `dequantize` only narrows its type to an array.
-                frames = dequantize(hidden)
-                past = frames[:, :0] if state is None else state.waiting[layer]
-                hidden, buffered = self.lookaheads[layer](frames, past, is_last=is_last)
-                # The output begins with the buffered frames, which are never padding.
-                paddings = jnp.pad(paddings, ((0, 0), (past.shape[1], 0)))[:, : hidden.shape[1]]
+                frames = dequantize(hidden)  # only for the type checker; it is float already
+                # The look-ahead holds back a chunk's last frames until their future arrives.
+                held_back = frames[:, :0] if state is None else state.waiting[layer]
+                hidden, buffered = self.lookaheads[layer](frames, held_back, is_last=is_last)
                 lookahead_buffers.append(buffered)
+                # Shift the paddings alike: the output begins with `held_back`, which is all valid.
+                paddings = jnp.pad(paddings, ((0, 0), (held_back.shape[1], 0)))
+                paddings = paddings[:, : hidden.shape[1]]
             if layer + 1 in self.config.reduce_after:
                 hidden, paddings = halve_frame_rate(hidden, paddings)
             # A fixed clipping threshold holds only before dropout has scaled the values up.
@@ -253,10 +257,10 @@ class Transducer(nn.Module):
         Returns:
             ``[batch, joiner]`` and the next state.
         """
-        # States are batch-first, so that a decoder can select rows; the layer takes batch second.
-        state = (state[0][None], state[1][None])
-        hidden, state = self.predictor.step(self.embedding(tokens), state)
-        return self.predictor_projection(hidden), (state[0][0], state[1][0])
+        # A decoder keeps [batch, size] to select rows; the layer needs an axis of 1 direction.
+        layer_state = (state[0][None], state[1][None])
+        output, (hidden, cell) = self.predictor.step(self.embedding(tokens), layer_state)
+        return self.predictor_projection(output), (hidden[0], cell[0])
 
     def initial_state(self, batch: int) -> LSTMState:
         """The predictor's state before the start symbol, each ``[batch, predictor_size]``."""
@@ -299,13 +303,14 @@ def join_pairs(frames: Tensor, paddings: jax.Array) -> tuple[Tensor, jax.Array]:
         ``[batch, ceil(time / 2), 2 size]`` and paddings; a pair is valid when its first frame is.
     """
     batch, num_frames, size = frames.shape
-    odd = num_frames % 2
+    num_missing = num_frames % 2  # an odd last frame is paired with zeros
 
-    def join(x):
-        x = jnp.pad(x, ((0, 0), (0, odd), (0, 0)))
-        return x.reshape(batch, (num_frames + odd) // 2, 2 * size)
+    def join(values):
+        values = jnp.pad(values, ((0, 0), (0, num_missing), (0, 0)))
+        return values.reshape(batch, (num_frames + num_missing) // 2, 2 * size)
 
-    joined = map_codes(join, frames)
-    if isinstance(joined, Quantized) and joined.scale.ndim:  # one scale per LSTM direction
+    joined = map_codes(join, frames)  # applies to a float array, or to quantized integers
+    if isinstance(joined, Quantized) and joined.scale.ndim:
+        # Each LSTM direction has its own scale: (forward, backward) repeats for the second frame.
         joined = joined.replace(joined.codes, jnp.tile(joined.scale, 2))
     return joined, paddings[:, ::2]

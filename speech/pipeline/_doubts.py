@@ -47,7 +47,9 @@ def settle(
     ]
     if words and decode_again is not None:
         words = _fill_gaps(words, heard.speech, decode_again)
-    if words != result.words:  # the other hypotheses have no times to judge them by
+    if words != result.words:
+        # Rebuild the best transcript. The other hypotheses have no word times, so they cannot be
+        # filtered alike, and are dropped.
         transcripts = [of_words(words, result.transcripts[0].score)]
         result = dataclasses.replace(result, transcripts=transcripts, words=words)
     return dataclasses.replace(result, skipped=_find_skipped(heard, words))
@@ -59,6 +61,11 @@ def _fill_gaps(
     """Decodes speech without words again, and inserts the confident phrases that it finds.
 
     What remains of a gap is retried as long as it keeps shrinking.
+
+    Args:
+        words: the chunk's words so far, in the order of time.
+        speech: the spans in which VAD found speech.
+        decode_again: returns the words that the recognizer finds in a span on its own.
     """
     # `MARGIN` is the tolerance of all times; spans that are closer than it count as one.
     gaps = _gaps.find(join_spans(speech, MARGIN), words, MIN_PHRASE_SECONDS)
@@ -71,16 +78,22 @@ def _fill_gaps(
         # The span has a margin, in which the words around the gap may be recognized again;
         # `_seams.join` merges two overlapping word lists without such duplicates.
         words_before = [word for word in words if word.start < start]
-        words = _seams.join(_seams.join(words_before, confident_words), words[len(words_before) :])
-        remaining_gaps = _gaps.find([(start, end)], confident_words, MIN_PHRASE_SECONDS)
-        gaps += [
-            (first, last) for first, last in remaining_gaps if last - first < end - start - MARGIN
-        ]
+        words_after = words[len(words_before) :]
+        words = _seams.join(words_before, confident_words)
+        words = _seams.join(words, words_after)
+        # Each retried gap must be shorter by more than `MARGIN`, so that the loop ends.
+        for rest_start, rest_end in _gaps.find([(start, end)], confident_words, MIN_PHRASE_SECONDS):
+            if rest_end - rest_start < end - start - MARGIN:
+                gaps.append((rest_start, rest_end))
     return words
 
 
 def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
-    """Finds long spans of loud audio without words, and speech segments without any word."""
+    """Returns the untranscribed spans that are worth reporting to the user, sorted and merged.
+
+    These are long stretches of loud audio without words, and spans of speech that have no word at
+    all, even short ones.
+    """
     # `heard.sound` is all loud audio, and `heard.speech` what VAD took for speech.
     long_gaps = _gaps.find(join_spans(heard.sound, MARGIN), words, _MIN_SKIPPED_SECONDS)
     wordless_speech = [
@@ -88,7 +101,9 @@ def _find_skipped(heard: Heard, words: Sequence[Word]) -> list[Span]:
         for start, end in join_spans(heard.speech, MARGIN)
         if not any(word.start < end and start < word.end for word in words)
     ]
-    return _gaps.unite([*long_gaps, *_gaps.find(wordless_speech, words, MIN_PHRASE_SECONDS)])
+    # This trims what lies within `MARGIN` of a neighboring word, and drops clicks and breaths.
+    missed_phrases = _gaps.find(wordless_speech, words, MIN_PHRASE_SECONDS)
+    return _gaps.unite([*long_gaps, *missed_phrases])
 
 
 def _split(words: Sequence[Word]) -> Iterator[list[Word]]:

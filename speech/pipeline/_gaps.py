@@ -30,7 +30,11 @@ def unite(spans: Iterable[Span]) -> list[Span]:
 
 
 def _without_words(span: Span, words: Sequence[Word]) -> Iterator[Span]:
-    """Yields the parts of a span that are not near any word; some may be empty or reversed."""
+    """Yields the parts of a span that lie before, between and after `words`, which are in order.
+
+    The span (0, 5) with a word from 2 to 3 gives (0, 1.5) and (3.5, 5), at a `MARGIN` of 0.5. Where
+    there is no room, a part ends at or before its start; the caller filters by duration.
+    """
     start, end = span
     for word in words:
         yield start, min(end, word.start - MARGIN)

@@ -31,9 +31,10 @@ class Prefetcher[Item]:
 
     def __next__(self) -> Item:
         """Returns the next item and refills the buffer; raises the source's error at its end."""
+        # `_end` is None until the source has raised, be it `StopIteration` or an error.
         if not self._ready and self._end is None:
-            self._read()
-        self._read_ahead(self._number + 1)  # with the one that leaves now
+            self._read()  # this item is needed, whatever `is_wanted` says
+        self._read_ahead(self._number + 1)  # one more, since one is about to be returned
         if self._ready:
             return self._ready.popleft()
         # The source's error is raised once; later calls find the iterator exhausted.

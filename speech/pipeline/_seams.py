@@ -54,7 +54,11 @@ class Cutter:
         self._held = [np.zeros(0, np.float32)]
 
     def feed(self, block: np.ndarray) -> list[Cut]:
-        """Takes the next samples, and returns the pieces that they complete."""
+        """Buffers the next samples, and cuts off pieces while the buffer exceeds the longest piece.
+
+        With an overlap of 2 s and a pause at 20 s, the piece covers 0 to 22 s, and the buffer keeps
+        the samples from 20 s on.
+        """
         self._held = [*self._held, block] if self._length else [block]
         self._length += len(block)
         cuts = []
@@ -62,11 +66,13 @@ class Cutter:
             buffered = np.concatenate(self._held) if len(self._held) > 1 else self._held[0]
             window = buffered[: self._longest + 1]  # too long for one piece, so it will be cut
             # The next piece begins at a pause, early enough that this one has room for the overlap.
-            # `pauses.cut` returns boundaries in samples, from 0 on.
-            next_offset = pauses.cut(window, self._rate, max_seconds=self._max_own_seconds)[1]
-            cuts.append(Cut(self._offset, buffered[: next_offset + self._overlap], next_offset))
+            boundaries = pauses.cut(window, self._rate, max_seconds=self._max_own_seconds)
+            next_offset = boundaries[1]  # in samples; the first boundary is 0
+            waveform = buffered[: next_offset + self._overlap]
+            cuts.append(Cut(self._offset, waveform, own_samples=next_offset))
             self._offset += next_offset
-            self._held, self._length = [buffered[next_offset:]], len(buffered) - next_offset
+            self._held = [buffered[next_offset:]]
+            self._length = len(buffered) - next_offset
         return cuts
 
     def finish(self) -> Cut:
@@ -82,13 +88,16 @@ class Joiner:
         self._overlap_gaps: list[Span] = []  # its spans beyond the seam that have no words
 
     def take(self, result: Result, next_start: float | None) -> Result:
-        """Returns the part of a result that is final; its times are those of the recording.
+        """Merges a piece's result with the previous piece's overlap, and returns its final part.
+
+        Words after `next_start` are held back, to be merged with the next piece in the next call.
 
         Args:
-            result: of the next piece.
-            next_start: s, where the piece after it begins, if the two overlap.
+            result: of the next piece, with times from the start of the recording.
+            next_start: s, where the piece after it begins; None if the two do not overlap.
         """
-        words, self._overlap_words = join(self._overlap_words, result.words), []
+        words = join(self._overlap_words, result.words)
+        self._overlap_words = []
         # `skipped` lists the spans of loud audio that gave no words.
         result = dataclasses.replace(result, skipped=self._finalize_gaps(result, words, next_start))
         if next_start is not None:
@@ -122,7 +131,11 @@ class Joiner:
 
 
 def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
-    """Merges the words of two overlapping pieces, switching at a word that both recognized."""
+    """Merges the words of two overlapping pieces, switching at a word that both recognized.
+
+    "we went to the." and "Went to the station" switch at "to", the first common word that both
+    write alike, and give "we went to the station".
+    """
     if not earlier or not later:
         return [*earlier, *later]
     common_pairs = _pair(earlier, later)
@@ -132,16 +145,28 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
 
     def switch_cost(pair: tuple[int, int]) -> tuple[bool, float]:
         """Prefers a word with the same capitals and punctuation, and then the earliest."""
-        left, right = earlier[pair[0]], later[pair[1]]
-        return left.text != right.text, left.end + abs(left.end - right.end)
+        earlier_index, later_index = pair
+        first, second = earlier[earlier_index], later[later_index]
+        is_written_differently = first.text != second.text
+        time_disagreement = abs(first.end - second.end)
+        return is_written_differently, first.end + time_disagreement
 
-    left, right = min(common_pairs, key=switch_cost)
-    # The earlier piece saw the left context, so it decides the capital; the later, the punctuation.
-    text = earlier[left].text[0] + later[right].text[1:]
+    earlier_index, later_index = min(common_pairs, key=switch_cost)
+    shared_word = _merge_word(earlier[earlier_index], later[later_index])
+    return _concatenate_words(earlier[:earlier_index], [shared_word, *later[later_index + 1 :]])
+
+
+def _merge_word(earlier: Word, later: Word) -> Word:
+    """Combines two pieces' versions of the same word, such as "went." and "Went," into "went,".
+
+    The earlier piece saw the left context, so it decides the capital. The later piece saw the right
+    context, and gives the punctuation and all else.
+    """
+    earlier_initial, later_initial = earlier.text[0], later.text[0]
     # If either word begins with a mark, such as a quote, their first characters do not correspond.
-    both_start_with_alnum = earlier[left].text[0].isalnum() and later[right].text[0].isalnum()
-    word = later[right]._replace(text=text if both_start_with_alnum else later[right].text)
-    return _concatenate_words(earlier[:left], [word, *later[right + 1 :]])
+    if earlier_initial.isalnum() and later_initial.isalnum():
+        return later._replace(text=earlier_initial + later.text[1:])
+    return later
 
 
 def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int]]:
@@ -150,26 +175,33 @@ def _pair(earlier: Sequence[Word], later: Sequence[Word]) -> list[tuple[int, int
     A word that is said twice has two partners of the same letters. Two words are a pair only if
     each is the other's nearest in time.
     """
-    # Rounded to milliseconds, so that of equally near partners the first is taken on both sides.
-    candidates = sorted(
-        (round(abs(_middle(word) - _middle(other)), 3), left, right)
-        for left, word in enumerate(earlier)
-        for right, other in enumerate(later)
-        if abs(word.end - other.end) <= _SAME_WORD_SECONDS
-        and _without_case_or_punctuation(word) == _without_case_or_punctuation(other)
-    )
+    candidates = []
+    for left, word in enumerate(earlier):
+        for right, other in enumerate(later):
+            is_near = abs(word.end - other.end) <= _SAME_WORD_SECONDS
+            if not is_near:
+                continue
+            if _without_case_or_punctuation(word) == _without_case_or_punctuation(other):
+                # In whole milliseconds, so that the order of the words breaks ties, not rounding.
+                distance = round(abs(_middle(word) - _middle(other)), 3)
+                candidates.append((distance, left, right))
+    # In the order of distance, the first partner that a word meets is its nearest.
     nearest_later, nearest_earlier = {}, {}
-    for _, left, right in candidates:
+    for _, left, right in sorted(candidates):
         nearest_later.setdefault(left, right)
         nearest_earlier.setdefault(right, left)
-    return sorted(pair for pair in nearest_later.items() if nearest_earlier[pair[1]] == pair[0])
+    return sorted(
+        (left, right) for left, right in nearest_later.items() if nearest_earlier[right] == left
+    )
 
 
 def _concatenate_words(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
     """Concatenates words, clipping the times of `earlier` to the start of `later`."""
     limit = later[0].start
-    ended = [x._replace(start=min(x.start, limit), end=min(x.end, limit)) for x in earlier]
-    return [*ended, *later]
+    clipped = [
+        word._replace(start=min(word.start, limit), end=min(word.end, limit)) for word in earlier
+    ]
+    return [*clipped, *later]
 
 
 def _without_case_or_punctuation(word: Word) -> str:

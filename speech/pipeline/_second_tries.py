@@ -51,9 +51,8 @@ def improve(
     halves = waveform[:cut_sample], waveform[cut_sample:]
     first, second = map(decode, halves)
     # Where halving has not helped, the speech itself is hard, and further tries would waste time.
-    if _confidence_score(first.words) + _confidence_score(second.words) <= _confidence_score(
-        result.words
-    ):
+    score_of_halves = _confidence_score(first.words) + _confidence_score(second.words)
+    if score_of_halves <= _confidence_score(result.words):
         return result
     first = improve(first, halves[0], sample_rate, decode, sure_confidence)
     second = improve(second, halves[1], sample_rate, decode, sure_confidence)
@@ -84,5 +83,9 @@ def _mean_confidence(words: Sequence[Word]) -> float:
 
 
 def _confidence_score(words: Sequence[Word]) -> float:
-    """Sums the words' confidences above break-even; unlike a mean, omitting words does not pay."""
+    """Scores a transcript, to compare two tries: the sum of each word's confidence minus 0.5.
+
+    A word that is probably right adds to the score, and one that is probably wrong subtracts. A
+    mean would instead favor a transcript that omits all but its surest word.
+    """
     return sum((word.confidence or 0.0) - _BREAK_EVEN for word in words)

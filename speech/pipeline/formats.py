@@ -129,7 +129,8 @@ def collect(recording: Recording) -> tuple[list[Segment], str | None]:
     results = list(heapq.merge(*recording.channels, key=_start))
     votes = Counter(result.language for result in results for _ in result.words)  # one per word
     spoken = [segment for segment in _split(results) if segment.words]
-    return sorted(spoken, key=_start), max(votes, key=votes.__getitem__, default=None)
+    language = max(votes, key=lambda code: votes[code], default=None)
+    return sorted(spoken, key=_start), language
 
 
 def segments(recording: Recording) -> Iterator[Segment]:
@@ -150,8 +151,10 @@ def live_segments(results: Iterable[Result]) -> Iterator[Segment]:
 def in_reading_order(by_time: Sequence[Segment]) -> list[Segment]:
     """Reorders the segments of several channels so that none interrupts another's sentence.
 
-    Sentences follow each other by their start. Segments of one channel keep their order.
+    Sentences follow each other by their start. Segments of one channel keep their order. If channel
+    2 says "Yes." between channel 1's "I would like" and "a refund.", it is moved after both.
     """
+    # Where the recognizer writes punctuation, only a long pause ends a sentence without a mark.
     is_punctuated = any(_PUNCTUATION.search(segment.text) for segment in by_time)
     pause = _PUNCTUATED_SENTENCE_PAUSE if is_punctuated else _SENTENCE_PAUSE
     sentences: list[list[Segment]] = []
@@ -159,7 +162,8 @@ def in_reading_order(by_time: Sequence[Segment]) -> list[Segment]:
     for segment in (segment for segment in by_time if segment.words):
         sentence = latest.get(segment.channel)
         if sentence is None or _cues.ends(sentence[-1].words, segment.words[0], pause):
-            sentence = latest[segment.channel] = []
+            sentence = []
+            latest[segment.channel] = sentence
             sentences.append(sentence)
         sentence.append(segment)
     return [segment for sentence in sentences for segment in sentence]
@@ -179,7 +183,7 @@ def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
 
 
 def _line_per_utterance(recording: Recording, *, is_named: bool) -> Iterator[str]:
-    """Writes plain text of a stream, for a program that reads it line by line."""
+    """Writes each result of a live stream as a line of its own, which a reader gets at once."""
     for result in recording.channels[0]:
         if result.transcripts[0].text:
             yield from plain(recording._replace(channels=[[result]]), is_named=is_named)
@@ -299,12 +303,21 @@ def _subtitles(
 ) -> Iterator[_Cue]:
     """Returns the cues of all channels in time order.
 
-    If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
+    Args:
+        recording: what to subtitle.
+        label: begins each text if there are several channels; its ``{}`` becomes the number.
+        line_length: most characters of a line.
+        lines: most lines of a cue.
+        wrap: whether to fit cues to these sizes, and show each long enough to be read. Otherwise
+            a cue is a whole segment on one line.
+        is_live: whether a cue must be returned without waiting for the next utterance.
     """
     channels_with_words: set[int] = set()  # a live stream may reveal a second one late
 
     def split_into_cues(results: Iterable[Result]) -> Iterator[_Cue]:
-        for segment in _split(results, max_characters=math.inf if wrap else LONGEST):
+        """Yields the cues of one channel, each lasting from its first word to its last."""
+        max_characters = math.inf if wrap else LONGEST  # with `wrap`, `_cues.cut` sets the limit
+        for segment in _split(results, max_characters=max_characters):
             channel = segment.channel
             if not segment.words:
                 # An empty cue lets the merge by time go on while this channel is silent.
@@ -321,7 +334,8 @@ def _subtitles(
                 yield _Cue(channel, segment.start, segment.end, text, names_channel)
 
     def cues_of(results: Iterable[Result]) -> Iterator[_Cue]:
-        if not wrap:  # such a subtitle is a segment, with its times
+        """Returns the cues of one channel; with `wrap`, short ones last long enough to be read."""
+        if not wrap:
             return split_into_cues(results)
         if not is_live:
             return _extend_to_reading_time(split_into_cues(results), last_room=math.inf)
@@ -339,17 +353,19 @@ def _subtitles(
 def _extend_to_reading_time(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
     """Extends each cue of a channel to its reading time, but not into the next cue.
 
-    The last cue may stay for `last_room` seconds after its words.
+    A cue from 0 to 0.4 s that takes 1 s to read ends at 1 s, or at 0.7 s if the next begins then.
+    The last cue may stay for `last_room` seconds after its words. A cue without a text is no
+    subtitle: it only shows that the channel has been decoded up to its start.
     """
     pending_cue: _Cue | None = None  # too short to read; waits for the start of the next cue
     wanted_end = 0.0
     try:
         for cue in cues:
             if pending_cue is not None:
-                # An empty cue only marks progress, so it does not limit the room.
                 if not cue.text and cue.start < wanted_end:
-                    continue
-                yield pending_cue._replace(end=max(pending_cue.end, min(wanted_end, cue.start)))
+                    continue  # a real cue may still begin before `wanted_end`
+                extended_end = min(wanted_end, cue.start)
+                yield pending_cue._replace(end=max(pending_cue.end, extended_end))
                 pending_cue = None
             reading_seconds = len(cue.text) / _READ_CHARACTERS_PER_SECOND
             wanted_end = cue.start + max(_MIN_CUE_SECONDS, reading_seconds)
@@ -369,7 +385,8 @@ def _results_by_channel(recording: Recording) -> Iterator[Result | None]:
     """Yields the results of one channel after the other, with None at the end of each channel.
 
     Channels are decoded together: results of the first are yielded at once, the others buffered.
-    A live stream is not reordered, since it may end at any time.
+    A live stream has all its channels in a single series. That is not reordered, since it may end
+    at any time.
     """
     buffered: dict[int, list[Result]] = {}
     first_channel = None

@@ -178,10 +178,14 @@ class Pipeline:
         return [join_results(list(results), self._nbest) for results in channels]
 
     def _prefetch_recordings[Item](self, recordings: Iterator[Item]) -> Iterator[Item]:
-        """Prefetches recordings, as long as their pieces are needed to fill a batch."""
+        """Yields `recordings` in order, but opens later ones early to fill the engine's batch.
+
+        Taking an item from `recordings` opens a recording, and queues its first pieces. So several
+        short recordings are decoded in one batch.
+        """
 
         def is_wanted() -> bool:
-            # `_latest` holds the piece iterators of the channels of the recording opened last.
+            """Whether the batch has room, and the last recording has queued all its pieces."""
             return self._is_batch_incomplete() and all(
                 channel.has_read_all for channel in self._latest
             )
@@ -202,19 +206,29 @@ class Pipeline:
         The first result is empty, so that formats also learn of a channel without speech.
         """
         # Each channel gets its own context, where the engine records e.g. the detected language.
-        context, activity = dataclasses.replace(self._context), None
-        # Pairs of a first sample and blocks. Without VAD, the channel is a single utterance.
-        utterances = [(0, blocks)]
+        context = dataclasses.replace(self._context)
+        # Each utterance is the index of its first sample, and its blocks of samples.
         if self._vad:
             # `activity` collects the spans of speech and loud audio, as the utterances are read.
-            activity, rate = voice_activity.Activity(), self._engine.sample_rate
+            activity = voice_activity.Activity()
+            rate = self._engine.sample_rate
             utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
-        cuts = ((first, cut) for first, samples in utterances for cut in self._cut(samples))
+        else:
+            activity = None
+            utterances = [(0, blocks)]
+        cuts = (
+            (first_sample, cut)
+            for first_sample, samples in utterances
+            for cut in self._cut(samples)
+        )
         if moments is None and self._engine.measure_side is not None:
             # Moments of the speech only, as in training, where they come from the utterances.
             cuts = list(cuts)
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
-        jobs = (self._submit(cut, first, context, activity, moments) for first, cut in cuts)
+        jobs = (
+            self._submit(cut, first_sample, context, activity, moments)
+            for first_sample, cut in cuts
+        )
         # This queues the first pieces at once, where they can join another recording's batch.
         jobs = Prefetcher(jobs, self._engine.batch_size - 1, self._is_batch_incomplete)
         self._latest.append(jobs)
@@ -256,11 +270,12 @@ class Pipeline:
                 "this model normalizes by whole sides of conversations, but each utterance of a "
                 "stream is normalized alone, which may add errors; transcribe a file instead."
             )
-        context, activity = dataclasses.replace(self._context), None
+        context = dataclasses.replace(self._context)  # a copy, which the engine may update
         if self._vad:
             activity = voice_activity.Activity(is_live=True)
             utterances = voice_activity.utterances(blocks, rate, _LIVE_PAUSE_SECONDS, activity)
         else:
+            activity = None
             # Without VAD, cut at quiet moments, in blocks of the fixed size of a stream's step.
             utterances = pauses.split_stream(_live.repack(blocks, terminal.PIECE), rate)
 
@@ -272,12 +287,9 @@ class Pipeline:
         for first_sample, samples in utterances:
             start = first_sample / rate
             if part_seconds is not None and engine.start_stream is not None:
-                # This shows the partial text, and returns the final one when the utterance ends.
-                best = terminal.follow(engine.start_stream(part_seconds), samples, rate, start)
-                result = Result([best], join_words(best.labels, engine.frame_seconds))
-                if activity is not None:
-                    result = _doubts.settle(result, activity.take(start, math.inf))
-                yield dataclasses.replace(result.after(start), channel=channel)
+                stream = engine.start_stream(part_seconds)
+                result = self._decode_streaming(stream, samples, start, activity)
+                yield dataclasses.replace(result, channel=channel)
                 continue
             submit = functools.partial(
                 self._submit, first_sample=first_sample, context=context, activity=activity
@@ -290,6 +302,30 @@ class Pipeline:
                 preview.begin_utterance(start)
                 for result in self._follow_with_preview(samples, channel, submit, preview):
                     yield dataclasses.replace(result, channel=channel)
+
+    def _decode_streaming(
+        self,
+        stream: terminal.Follower,
+        utterance: Iterable[np.ndarray],
+        start: float,
+        activity: voice_activity.Activity | None,
+    ) -> Result:
+        """Decodes a live utterance step by step, showing its partial text on standard error.
+
+        Args:
+            stream: the engine's incremental decoder.
+            utterance: blocks of samples, as they arrive.
+            start: s, where the utterance begins in its channel.
+            activity: the channel's spans of speech and loud audio, by VAD; None without VAD.
+
+        Returns:
+            The final result, with times from the start of the channel.
+        """
+        best = terminal.follow(stream, utterance, self._engine.sample_rate, start)
+        result = Result([best], join_words(best.labels, self._engine.frame_seconds))
+        if activity is not None:
+            result = _doubts.settle(result, activity.take(start, math.inf))
+        return result.after(start)
 
     def _follow_with_preview(
         self,
@@ -305,6 +341,7 @@ class Pipeline:
         cutter, joiner = self._make_cutter(), _seams.Joiner()
 
         def decode_block(block: np.ndarray, cuts: list[_seams.Cut]) -> Iterator[Result]:
+            """Previews a new block of samples, then decodes the pieces (`cuts`) that it ends."""
             began = time.monotonic()
             # A final piece takes long, so the preview is brought up to date before it.
             if result := preview.feed(block, at_once=bool(cuts)):
@@ -312,11 +349,11 @@ class Pipeline:
             for cut in cuts:
                 job = submit(cut)
                 yield self._finish(job, channel, joiner)
-                # The final result replaces the preview's words up to the next piece's start. The
-                # elapsed time delays the next preview, so that the audio that has queued up is read
-                # first.
-                end = job.start + cut.own_samples / self._engine.sample_rate
-                if result := preview.replace_until(end, time.monotonic() - began):
+                # The final result replaces the preview's words up to the next piece's start.
+                next_start = job.start + cut.own_samples / self._engine.sample_rate
+                # The next preview waits until the audio that arrived meanwhile has been read.
+                busy_seconds = time.monotonic() - began
+                if result := preview.replace_until(next_start, busy_seconds):
                     yield result
 
         for block in utterance:
@@ -350,17 +387,21 @@ class Pipeline:
         result when its batch is decoded; an empty piece gets an empty result at once.
         """
         rate, waveform = self._engine.sample_rate, cut.waveform
-        start, heard = (first_sample + cut.offset) / rate, None
+        start = (first_sample + cut.offset) / rate
+        heard = None
         piece = Piece(waveform, context, moments=moments)
         if activity is not None:
             heard = activity.take(start, start + len(waveform) / rate)
             # In seconds from the piece's start, between each two spans of speech.
             pause_middles = [
-                (left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)
+                (previous_end + following_start) / 2
+                for (_, previous_end), (following_start, _) in itertools.pairwise(heard.speech)
             ]
             piece = dataclasses.replace(piece, has_speech=bool(heard.speech), pauses=pause_middles)
+        # The next piece begins after `own_samples`; any further samples overlap with it.
         overlaps_next = cut.own_samples < len(waveform)
-        job = _Job(piece, start, heard, start + cut.own_samples / rate if overlaps_next else None)
+        next_start = start + cut.own_samples / rate if overlaps_next else None
+        job = _Job(piece, start, heard, next_start)
         if len(waveform):
             self._queue.append(job)
         else:
