@@ -136,10 +136,13 @@ def audit(
 
 def float_share(audit: Audit) -> float:
     """The share of multiply-accumulates with an operand in float, 0 to 1."""
-    macs = {True: 0, False: 0}
-    for product in audit.products:
-        macs[FLOAT in (product.weight_bits, product.activation_bits)] += product.macs
-    return macs[True] / max(sum(macs.values()), 1)
+    total_macs = sum(product.macs for product in audit.products)
+    float_macs = sum(
+        product.macs
+        for product in audit.products
+        if FLOAT in (product.weight_bits, product.activation_bits)
+    )
+    return float_macs / max(total_macs, 1)
 
 
 def table(audit: Audit) -> str:
@@ -170,7 +173,17 @@ def _products(
     count: int = 1,
     open_ended: bool = False,
 ) -> Iterator[Product]:
-    """Yields the matmuls and lookups of a jaxpr that runs `count` times, recursively."""
+    """Yields the matmuls, convolutions and marked lookups of a jaxpr and of its sub-jaxprs.
+
+    A matmul of [2, 16] by [16, 4] in a scan of length 10 has the count 10, and 1,280 MACs.
+
+    Args:
+        program: the jaxpr.
+        paths: each parameter's path, keyed by its spelling in marks, with dots for slashes.
+        scopes: the name scopes of the equations that enclose `program`, joined by slashes.
+        count: how often the enclosing scans run `program`.
+        open_ended: whether `program` is inside a while loop, whose length is unknown.
+    """
     for equation in program.eqns:
         # The scopes of a sub-jaxpr are relative to the equation that calls it.
         scope_path = "/".join(filter(None, (scopes, str(equation.source_info.name_stack))))
@@ -184,24 +197,36 @@ def _products(
             yield Product(name, "product", (left, right), bits_w, bits_x, count, macs, open_ended)
         # A mark with 0 activation bits labels a lookup. A static `slice` has no operand of indices.
         elif primitive in _LOOKUPS and bits_x == 0:
-            rows, indices = (*map(_shape, equation.invars[:2]), ())[:2]
-            yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
+            table_shape = _shape(equation.invars[0])
+            index_shape = _shape(equation.invars[1]) if len(equation.invars) > 1 else ()
+            # The last axis of a gather's indices holds the coordinates of one entry.
+            shapes = table_shape, index_shape[:-1]
+            yield Product(name, "lookup", shapes, bits_w, 0, count, 0, open_ended)
         num_iterations = equation.params["length"] if primitive == "scan" else 1
         in_while_loop = open_ended or primitive == "while"
         bodies = list(jaxprs_in_params(equation.params))
-        if equation.params.get("branches_platforms"):  # one product for each platform
+        # The branches of `platform_dependent` compute the same product, so count only one.
+        if equation.params.get("branches_platforms"):
             bodies = bodies[-1:]
         for body in bodies:
             yield from _products(body, paths, scope_path, count * num_iterations, in_while_loop)
 
 
 def _read_mark(scopes: str, paths: dict[str, str]) -> tuple[str, int, int]:
-    """Parses a weight's path and both operands' bit widths from the innermost `tensor.mark`."""
+    """Parses a weight's path and both operands' bit widths from the innermost mark in `scopes`.
+
+    A mark that ends in "[dense.kernel|w4|x8]" gives ("dense/kernel", 4, 8). Without a mark, the
+    scopes serve as the name, and both operands count as float. `paths` maps the dotted names in
+    marks to parameter paths, whose keys may contain dots themselves.
+    """
     marks = _MARK.findall(scopes)
-    if not marks or "transpose(" in scopes:  # the transposed product meets a cotangent in float
+    # A matmul of the backward pass inherits the mark, but multiplies a float cotangent.
+    is_backward = "transpose(" in scopes
+    if not marks or is_backward:
         return scopes, FLOAT, FLOAT
-    name, bits_w, bits_x = marks[-1]
-    return paths.get(name, name.replace(".", "/")) or scopes, int(bits_w), int(bits_x)
+    dotted_name, bits_w, bits_x = marks[-1]
+    path = paths.get(dotted_name, dotted_name.replace(".", "/"))
+    return path or scopes, int(bits_w), int(bits_x)
 
 
 def _macs(equation: JaxprEqn) -> int:
@@ -211,11 +236,11 @@ def _macs(equation: JaxprEqn) -> int:
     if dimensions is None:  # one tap of a depthwise convolution
         terms = 1
     elif equation.primitive.name == "dot_general":
-        # The sizes of the left operand's contracted axes.
-        terms = math.prod(left[axis] for axis in dimensions[0][0])
+        (left_contracted_axes, _), _ = dimensions
+        terms = math.prod(left[axis] for axis in left_contracted_axes)
     else:  # a convolution, whose padding counts too
-        # All axes of the kernel but that of the output channels, `rhs_spec[0]`.
-        terms = math.prod(size for axis, size in enumerate(right) if axis != dimensions.rhs_spec[0])
+        output_channel_axis = dimensions.rhs_spec[0]
+        terms = math.prod(size for axis, size in enumerate(right) if axis != output_channel_axis)
     return terms * math.prod(_shape(equation.outvars[0]))
 
 
@@ -263,7 +288,8 @@ def _check_activations(
     wrong = [
         f"{sites(product.name)} (at {product.name})"
         for product in products
-        if product.weight_bits < FLOAT == product.activation_bits
+        if product.weight_bits < FLOAT
+        and product.activation_bits == FLOAT
         and policy.activation(sites(product.name)) is not None
     ]
     if wrong:

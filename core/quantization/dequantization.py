@@ -28,7 +28,9 @@ def as_floats(weight: Any) -> jax.Array:
     sharding = jax.typeof(jax.tree.leaves(weight)[0]).sharding
     if not sharding.mesh.explicit_axes:
         return _dequantize(weight)
-    # Unpacking needs reshapes that explicit axes refuse. Codes do not know the weight's sharding.
+    # JAX rejects the reshapes of unpacking on explicit mesh axes, so the compiler shards them.
+    # The result is sharded like a trainable weight's floats. Packed bytes have other axes than
+    # their weight, so their result is replicated.
     spec = sharding.spec if is_trainable(weight) else PartitionSpec()
     dequantize_on_auto_axes: Any = auto_axes(
         _dequantize, out_sharding=NamedSharding(sharding.mesh, spec)
@@ -54,17 +56,24 @@ def warn_of_split_groups(params: Any) -> None:
 
 
 def _splits_group(recipe: Recipe) -> bool:
-    """Whether a `q4_0` weight is quantized in input slices that are no multiple of 32 long."""
+    """Whether a `q4_0` weight is quantized in input slices that are no multiple of 32 long.
+
+    A layout treats each slice as a separate matrix of a stack. A weight [96, 64] that is sharded
+    in two along its inputs is laid out as [2, 48, 64], with the stack axis 0 and the input axis 1.
+    Its slices of 48 inputs end in the middle of a group.
+    """
     if not isinstance(recipe.quantizer, Q4Zero):
         return False
     shape, axes = recipe.layout.shape, recipe.layout.axes
-    # Each shard of the inputs is a matrix of the stack. The axes after it are contiguous.
-    slice_lengths = [
-        math.prod(shape[axis] for axis in axes.inputs if axis > stack_axis)
-        for stack_axis in axes.stack
-        if shape[stack_axis] > 1
-    ]
-    return any(length > 1 and length % recipe.quantizer.blocks.size for length in slice_lengths)
+    for stack_axis in axes.stack:
+        if shape[stack_axis] <= 1:
+            continue
+        # The input axes after the stack axis form one contiguous slice. A length of 1 means that
+        # there are none, so this stack axis does not cut the inputs.
+        slice_length = math.prod(shape[axis] for axis in axes.inputs if axis > stack_axis)
+        if slice_length > 1 and slice_length % recipe.quantizer.blocks.size != 0:
+            return True
+    return False
 
 
 def _dequantize(weight: Any) -> jax.Array:

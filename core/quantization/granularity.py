@@ -42,7 +42,11 @@ class Granularity:
             )
 
     def split(self, x: jax.Array) -> jax.Array:
-        """Reshapes a tensor so that its blocks have their own axes."""
+        """Reshapes a tensor [..., in, out] so that reducing over `axes` gives one value per block.
+
+        A weight [64, 40] becomes [2, 32, 40] for groups of 32, and [64, 4, 10] for 4 gates. The
+        other kinds need no reshape.
+        """
         if self.kind == "tensor":
             return x
         if x.ndim < 2:
@@ -79,7 +83,12 @@ class Granularity:
         return values if self.kind == "tensor" else jnp.expand_dims(values, self.axes(ndim))
 
     def expand(self, scale: jax.Array, shape: tuple[int, ...]) -> jax.Array:
-        """Reshapes a split tensor's scales for `Quantized`: [] or [..., 1 or groups, 1 or out]."""
+        """Converts a split tensor's scales to the form [] or [..., 1 or groups, 1 or out].
+
+        `scale` has size 1 along `axes`, and `shape` is the tensor's before `split`. For a weight
+        [64, 40], the scales [2, 1, 40] of groups of 32 become [2, 40], and the scales [1, 4, 1] of
+        4 gates become [1, 40].
+        """
         if scale.size == 1 and self.kind == "tensor":
             return scale.reshape(())
         if scale.ndim == 0:  # a constant clipping threshold is the same for all blocks

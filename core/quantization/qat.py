@@ -83,7 +83,8 @@ class QuantizedNetwork:
         return find_function(self).call(params, inputs, keywords)
 
     def __repr__(self) -> str:
-        if not isinstance(quantized := getattr(self.apply, "__self__", None), QuantizedFunction):
+        quantized = getattr(self.apply, "__self__", None)
+        if not isinstance(quantized, QuantizedFunction):  # The fields hold other functions.
             return f"QuantizedNetwork{self.init, self.apply, self.deploy}"
         return f"quantize({quantized.function!r}, {quantized.plan.describe_bits()!r})"
 
@@ -259,7 +260,7 @@ class QuantizedFunction:
         return Plan(self.policy, self.sites, edition=self.edition)
 
     def call(self, params: Any, inputs: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
-        """See `QuantizedNetwork.__call__`."""
+        """Runs the function with integer matmuls; raises if the policy needs learned thresholds."""
         try:
             traced = self._trace(params, {}, inputs, keywords)
         except NEEDS_VALUES:
@@ -277,27 +278,30 @@ class QuantizedFunction:
         return traced.apply({})
 
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
-        """See `QuantizedNetwork.init`."""
-        # Note the parameters whose values look like masks, sinusoids or sparse filters.
+        """Decides how each weight is quantized, and returns thresholds calibrated on one batch."""
+        # Parameters that look like masks, sinusoids or sparse filters may have to stay in float.
         self.plan.constants = candidates.find_constants(_arrays_by_path(params))
         traced = self._trace(params, None, inputs, keywords, is_init=True)
-        # `pack_model` reports these for `straight_through`, since they may be stale batch
-        # statistics.
+        # After `straight_through`, `pack_model` logs these, as they may be stale batch statistics.
         self.closed_over_shapes = traced.list_closed_over_shapes()
         clips = traced.calibrate()
         self._has_clips |= bool(clips)
         return clips
 
     def apply(self, params: Any, clips: Clips, *inputs: Any, **keywords: Any) -> Any:
-        """See `QuantizedNetwork.apply`."""
+        """Runs the function with integer matmuls, and with the clipping thresholds `clips`."""
         return self._trace(params, clips, inputs, keywords).apply(clips)
 
     def deploy(self, params: Any, clips: Clips, *inputs: Any, **keywords: Any) -> Any:
-        """See `QuantizedNetwork.deploy`."""
+        """Returns `params` with packed weights; `inputs` show how the function uses each one."""
         return self._trace(params, clips, inputs, keywords).deploy(clips)
 
     def attach_roundings(self, params: Any, clips: Clips | None) -> Any:
-        """Wraps each quantized weight in a `Trainable`, with its quantizer and its thresholds."""
+        """Prepares trained parameters for packing, which then needs no call of the function.
+
+        Each weight that earlier calls have quantized becomes a `Trainable`: the float weight with
+        its LoRA adapter merged in, its recipe, and its thresholds from `clips`.
+        """
         if not self.plan.has_decisions and not has_weights(params):
             raise ValueError(
                 "cannot tell which weights to quantize, because no call has shown yet how the "
@@ -311,9 +315,9 @@ class QuantizedFunction:
         clips_by_name = clips or {}
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
-            # Finalize the decisions, and check the trained weights for structural zeros, which the
-            # Hadamard rotation before quantization would fill with errors.
-            self.plan.complete(shapes)
+            self.plan.complete(shapes)  # Fills in missing decisions, and checks the shapes.
+            # Weights are rotated before quantization, which would turn structural zeros, as of a
+            # causal matrix, into noise. Exempt such weights, and warn if it is too late for that.
             self.plan.find_zeros(_arrays_by_path(params), again=True)
             self.plan.examine(_arrays_by_path(params), again=True)
         with_lora = self.plan.merge_adapters(_arrays_by_path(params))
@@ -328,41 +332,62 @@ class QuantizedFunction:
             recipe = self.plan.find(name, shapes[name]) if name in shapes else None
             if not isinstance(recipe, Recipe):
                 return leaf
-            # A call that used more weights may have stored the thresholds under a per-weight name.
-            candidate_sites = recipe.site, activations.own_site(name), self.sites(name)
-            input_clips = next(filter(None, map(clips_by_name.get, candidate_sites)), {})
-            recipe = self.plan.keep_zeros(name, recipe).merging(name, adapters)
+            input_clips = self._find_input_clips(name, recipe, clips_by_name)
+            recipe = self.plan.keep_zeros(name, recipe)  # unrotated, if the weight is exempt
+            recipe = recipe.merging(name, adapters)  # records the merged adapter, if any
             return Trainable(leaf, clips_by_name.get(name, {}), input_clips, recipe)
 
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
+    def _find_input_clips(self, name: str, recipe: Recipe, clips: Clips) -> dict[str, Any]:
+        """Returns the thresholds of the activation that the weight `name` multiplies; {} if none.
+
+        Their key depends on the call that calibrated them. The weight "a.b.weight" has the site
+        "input" in a call that uses it alone, but "a.b/input" if others would share that site.
+        """
+        for site in (recipe.site, activations.own_site(name), self.sites(name)):
+            if site_clips := clips.get(site):
+                return site_clips
+        return {}
+
     def _trace(
         self, params: Any, clips: Clips | None, inputs: Any, keywords: Any, *, is_init: bool = False
     ) -> Traced:
-        """Traces a call, and records in the plan how that call quantizes each weight."""
+        """Traces a call, and records in the plan how that call quantizes each weight.
+
+        `clips` are None for `init`, which has yet to calibrate them.
+        """
         plan = self.plan
-        plan.note_call(_arrays_by_path(params))
+        plan.note_call(_arrays_by_path(params))  # Finds the weights that must not be rotated.
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
-        # Decisions that only `init` has made may be overruled by a later call on shards.
+        # `init` often sees full weights, and training sees shards. So while only `init` has run,
+        # the decisions are provisional, and a later call may overrule them.
         is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
+        self._record_decisions(traced, params)
+        plan.is_provisional = is_provisional
+        self._has_clips |= bool(clips)
+        return traced
+
+    def _record_decisions(self, traced: Traced, params: Any) -> None:
+        """Adds a traced call's decisions to the plan, and reports weights that quantize poorly."""
+        plan = self.plan
         if not has_weights(params):
-            plan.check(traced.types)
+            plan.check(traced.types)  # Raises if the policy's rules do not fit the parameters.
         for name, parameter in traced.types.items():
             # A matrix that is too small to quantize may be the shard of a large one.
             plan.note_small(name, parameter)
         is_first_call = bool(traced.decisions) and not plan.has_decisions
         if is_first_call:
-            traced.warn_of_closure()
+            traced.warn_of_closure()  # Weights that the function closes over stay in float.
+        # Under the rules of older releases, the latest call decides, and not the first.
         plan.record(traced.decisions, replaces=not self.edition.keeps_first_decision)
-        # The survey, an abstract evaluation that finds the uses of each weight, is too slow for
-        # every call.
         if is_first_call:
-            plan.log_hidden_uses(traced.survey, {name: name for name in traced.types})
-        # Warns of weights whose zeros the Hadamard rotation destroys.
+            # Log weights whose matmuls a barrier or a concatenation hides. `survey` finds the uses
+            # of each weight by abstract evaluation, which is too slow for every call.
+            paths = {name: name for name in traced.types}  # The trace names weights by their paths.
+            plan.log_hidden_uses(traced.survey, paths)
+        # Warn of weights whose zeros the Hadamard rotation before quantization destroys.
         plan.examine(_arrays_by_path(params))
-        plan.is_provisional = is_provisional
-        self._has_clips |= bool(clips)
-        return traced
 
     def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:
         """Runs a function that cannot be traced, because its Python code reads array values."""
@@ -372,13 +397,15 @@ class QuantizedFunction:
         # This is a real call, so the decisions are no longer those of `init` alone.
         self.plan.is_provisional = False
 
-        def run(_: Any, arrays: Mapping[str, Any]) -> Any:
+        def call_function(_: Any, stand_ins: Mapping[str, Any]) -> Any:
+            """Calls the function with the arrays that `run_call` supplies for the weights."""
             substituted = jax.tree.map_with_path(
-                lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
+                lambda path, leaf: stand_ins.get(join(path), leaf), params, is_leaf=is_weight
             )
             return self.function(substituted, *inputs, **keywords)
 
-        return run_call(quantized | self._find_parameters(params), (inputs, keywords), run)
+        weights = quantized | self._find_parameters(params)
+        return run_call(weights, (inputs, keywords), call_function)
 
     def _find_parameters(self, params: Any) -> dict[str, Parameter]:
         """Returns, by path, the float weights that the policy selects for quantization."""

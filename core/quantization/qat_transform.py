@@ -47,7 +47,7 @@ from .quantizer import with_gradients_of
 # Relative to a matrix's largest weight. Two compilations of Q(w) differ by about 1e-7 * sqrt(128),
 # from the float32 sums of the Hadamard rotation. Adjacent 8-bit levels are 8e-3 apart.
 _REQUANTIZATION_RTOL = 1e-5
-# Weights that `_merge_quantized` rounds in one branch, or on a GPU in every step without one.
+# Elements that `_adopt_in_first_step` rounds in one branch, or on a GPU in every step without one.
 # They take 0.5 GB, and rounding them takes an H100 a few milliseconds at its peak rates.
 _MOST_AT_ONCE = 2**27
 _SHARD_MAP_REMEDY = (
@@ -189,25 +189,33 @@ class Rounding:
         )
 
     def round(self, floats: optax.Params) -> Any:
-        """Returns fake-quantized parameters: Q(w) for selected weights, the others unchanged."""
-        weights, structure = jax.tree.flatten(self.attach(floats), is_trainable)
-        # Adapters are known by the paths of the traced parameters, which `floats` may not have.
-        by_name = dict(zip(dict(trees.named_leaves(self._like)), weights, strict=True))
-        values = dict(zip(by_name, jax.tree.leaves(floats), strict=True))
-        # LoRA adapters, by the name of their base weight W. In `merged`, that is W + A B.
-        adapters = self._quantized.plan.find_adapters()
-        merged = values | merge_adapters(adapters, values)
+        """Returns fake-quantized parameters: Q(w) for selected weights, the others unchanged.
 
-        names = [name for name, weight in by_name.items() if is_trainable(weight)]
-        merged_weights = [dataclasses.replace(by_name[name], weight=merged[name]) for name in names]
-        for name, quantized in zip(names, _map_weights(as_floats, merged_weights), strict=True):
-            if name in adapters:  # The model adds the adapter's term again.
-                quantized -= merged[name] - values[name]
-            by_name[name] = quantized
-        return structure.unflatten(by_name.values())
+        A base weight W with a merged LoRA adapter becomes Q(W + A B) - A B. The model adds A B
+        itself, and so multiplies by the quantized sum.
+        """
+        leaves, structure = jax.tree.flatten(self.attach(floats), is_trainable)
+        # The plan knows adapters by the paths of the traced parameters, which `floats` may lack.
+        paths = dict(trees.named_leaves(self._like)).keys()
+        results = dict(zip(paths, leaves, strict=True))
+        unmerged = dict(zip(results, jax.tree.leaves(floats), strict=True))
+        adapters = self._quantized.plan.find_adapters()  # by the path of their base weight
+        merged = unmerged | merge_adapters(adapters, unmerged)  # W + A B in place of W
+
+        selected = [path for path, leaf in results.items() if is_trainable(leaf)]
+        weights = [dataclasses.replace(results[path], weight=merged[path]) for path in selected]
+        for path, quantized in zip(selected, _map_weights(as_floats, weights), strict=True):
+            if path in adapters:
+                quantized -= merged[path] - unmerged[path]
+            results[path] = quantized
+        return structure.unflatten(results.values())
 
     def read_state(self, opt_state: optax.OptState) -> Any:
-        """Applies `attach` to the float weights in an optimizer state, or to plain parameters."""
+        """Extracts the trained parameters for packing, with each selected weight as a `Trainable`.
+
+        `opt_state` is an optimizer state that contains a `StraightThroughState`, or plain float
+        parameters, such as a moving average.
+        """
         states = trees.find(opt_state, StraightThroughState)
         if len(states) > 1 or not (states or self._may_be_params(opt_state)):
             raise ValueError(
@@ -215,26 +223,29 @@ class Rounding:
                 f"state, or the model's float parameters; found {len(states)} such states. Use "
                 "`pack_model(tx, opt_state)`."
             )
+        floats = states[0].float_params if states else opt_state
         # With gossip or local steps under `across_nodes`, average the per-node weights.
         floats = jax.tree.map_with_path(
-            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x,
-            states[0].float_params if states else opt_state,
+            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x, floats
         )
-        if self._like is None:  # Without known shapes, only the step counter reveals replicas.
-            if states and getattr(states[0].step, "ndim", 0):
+        if self._like is None:
+            # The model has not been traced yet, as after loading a checkpoint, so the shapes are
+            # unknown. The step counter, normally a scalar, still reveals an axis of replicas.
+            if states and getattr(states[0].step, "ndim", 0) > 0:
                 raise ValueError(
                     "the optimizer state has a leading axis of replicas; average them with "
                     "`gossamer.average(opt_state)`."
                 )
-            self.attach(floats)
-        arrays, structure = jax.tree.leaves(floats), jax.tree.structure(self._like)
-        ranks = [like.ndim for like in jax.tree.leaves(self._like)]
-        if [array.ndim for array in arrays] != ranks:
-            self._check_shapes(floats)  # Only ranks are compared first, as sizes may be a shard's.
-        # Drop the wrappers around the state's arrays. If `init` saw only shards, the full weights
-        # are quantized as those shards were.
-        # The empty dictionary stands for learned clipping thresholds, of which there are none.
-        return self._quantized.attach_roundings(structure.unflatten(arrays), {})
+            self.attach(floats)  # Traces the model, and sets `_like`.
+        # Sizes may differ from those in `_like`, since `init` may have seen only shards. Ranks may
+        # not; `_check_shapes` then raises with advice.
+        arrays = jax.tree.leaves(floats)
+        expected_ranks = [like.ndim for like in jax.tree.leaves(self._like)]
+        if [array.ndim for array in arrays] != expected_ranks:
+            self._check_shapes(floats)
+        # The plan knows the weights by their paths in the traced pytree, so restore its structure.
+        params = jax.tree.structure(self._like).unflatten(arrays)
+        return self._quantized.attach_roundings(params, clips={})
 
     def restore_dtypes(self, params: Any) -> Any:
         """Casts the result of `read_state`, after packing or rounding, to the model's dtypes."""
@@ -377,7 +388,10 @@ class _Transform(NamedTuple):
         return updates, StraightThroughState(step, floats, inner_state)
 
     def _widen_state(self, state: StraightThroughState) -> StraightThroughState:
-        """Converts a stored state of release 0.10.0 or earlier, which widened only the weights."""
+        """Casts a state with half-precision parameters to the dtypes that `init` would give it.
+
+        Checkpoints of release 0.10.0 or earlier have float32 copies only of the quantized weights.
+        """
         if not any(map(_is_narrow, jax.tree.leaves(state.float_params))):
             return state
         like = jax.eval_shape(self.init, state.float_params)
@@ -417,7 +431,11 @@ def _widen(array: jax.Array) -> jax.Array:
 
 
 def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others: Any) -> list[Any]:
-    """Maps a function over weights; those quantized alike share one trace, or one stack."""
+    """Returns ``list(map(function, weights, *others))``, but traces `function` less often.
+
+    Weights with equal shapes and recipes, such as those of repeated layers, share one trace, and
+    small ones are stacked into one call.
+    """
 
     def without_name(weight: Trainable) -> Trainable:
         if not isinstance(weight.rounding, Recipe):
@@ -431,21 +449,30 @@ def _map_weights(function: Callable[..., Any], weights: list[Trainable], *others
 def _merge_user_changes(
     is_first_step: jax.Array, weights: Any, params: optax.Params, gradients: optax.Updates
 ) -> optax.Params:
-    """Returns the state's floats, except for those that the user has replaced in `params`."""
-    leaves, structure = jax.tree.flatten(weights, is_trainable)
-    given, leaf_gradients = structure.flatten_up_to(params), structure.flatten_up_to(gradients)
-    quantized_indices = [i for i, leaf in enumerate(leaves) if is_trainable(leaf)]
-    chosen = _merge_quantized(
+    """Returns the float weights to train: the state's, unless the user has changed `params`.
+
+    Args:
+        is_first_step: whether this is the first update after `init`.
+        weights: the state's float parameters, with a `Trainable` around each quantized one.
+        params: the training loop's parameters, in the same pytree structure.
+        gradients: their gradients. They only delay the work until after the backward pass.
+    """
+    state_leaves, structure = jax.tree.flatten(weights, is_trainable)
+    param_leaves = structure.flatten_up_to(params)
+    gradient_leaves = structure.flatten_up_to(gradients)
+    # The quantized weights are merged together, so that they can share conditional branches.
+    quantized_indices = [i for i, leaf in enumerate(state_leaves) if is_trainable(leaf)]
+    merged_weights = _merge_quantized(
         is_first_step,
-        [leaves[i] for i in quantized_indices],
-        [given[i] for i in quantized_indices],
-        [leaf_gradients[i] for i in quantized_indices],
+        [state_leaves[i] for i in quantized_indices],
+        [param_leaves[i] for i in quantized_indices],
+        [gradient_leaves[i] for i in quantized_indices],
     )
-    chosen_by_index = dict(zip(quantized_indices, chosen, strict=True))
-    return structure.unflatten(
-        chosen_by_index[i] if i in chosen_by_index else _merge_unquantized(leaf, given[i])
-        for i, leaf in enumerate(leaves)
-    )
+    merged = dict(zip(quantized_indices, merged_weights, strict=True))
+    for i, leaf in enumerate(state_leaves):
+        if i not in merged:
+            merged[i] = _merge_unquantized(leaf, param_leaves[i])
+    return structure.unflatten(merged[i] for i in range(len(state_leaves)))
 
 
 def _merge_quantized(
@@ -456,54 +483,77 @@ def _merge_quantized(
 ) -> list[jax.Array]:
     """Returns the state's float weights, unless the user has replaced them before the first step.
 
-    After `init`, the user may have loaded pretrained weights, or just quantized the weights. Only
-    quantizing the state's floats tells these cases apart.
+    Between `init` and the first update, the user may have loaded pretrained weights into `params`,
+    which must replace the state's w. If `params` merely hold Q(w), the more precise w must stay.
+    `_adopt_in_first_step` tells these cases apart. The three lists have one entry for each weight.
     """
-    # The choice below is made without gradients. `gradient_sources` supply the result's derivatives
-    # at the end, and vary over the same `shard_map` axes as the result.
-    pairs = zip(weights, params, strict=True)
+    # The comparison is not differentiable. For callers that differentiate the optimizer, the result
+    # gets the derivatives of `params` in the first step, and of the state's weights afterward.
     gradient_sources = [
-        jnp.where(is_first_step, y.astype(x.weight.dtype), x.weight) for x, y in pairs
+        jnp.where(is_first_step, parameter.astype(kept.weight.dtype), kept.weight)
+        for kept, parameter in zip(weights, params, strict=True)
     ]
-    state_floats, user_params = jax.lax.stop_gradient(([x.weight for x in weights], params))
+    state_floats = [kept.weight for kept in weights]
+    state_floats, user_params = jax.lax.stop_gradient((state_floats, params))
+    # Under `shard_map`, a branch's operands must vary over the same mesh axes as its results.
     state_floats = branches.vary_like(state_floats, gradient_sources)
+    chosen = _adopt_in_first_step(is_first_step, weights, state_floats, user_params, gradients)
+    return list(map(with_gradients_of, chosen, gradient_sources))
 
-    def choose(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
-        pairs = zip(weights[part], floats, strict=True)
-        current = [dataclasses.replace(weight, weight=array) for weight, array in pairs]
-        # `_adopt` takes each element of `user_params` that is not the quantized stored weight.
-        return _map_weights(functools.partial(_adopt, is_first_step), current, user_params[part])
+
+def _adopt_in_first_step(
+    is_first_step: jax.Array,
+    weights: list[Trainable],
+    state_floats: list[jax.Array],
+    user_params: list[jax.Array],
+    gradients: list[jax.Array],
+) -> list[jax.Array]:
+    """Applies `_adopt` to each weight, at little cost in time and memory after the first step.
+
+    `_adopt` replaces elements of `state_floats` with those that the user has set in `user_params`.
+    It must quantize each weight for that, so later steps normally skip it by a conditional branch.
+    `weights` supply only the quantizers, and `gradients` only delay the branches.
+    """
+
+    def adopt_part(part: slice, floats: list[jax.Array]) -> list[jax.Array]:
+        kept = [
+            dataclasses.replace(weight, weight=array)
+            for weight, array in zip(weights[part], floats, strict=True)
+        ]
+        return _map_weights(functools.partial(_adopt, is_first_step), kept, user_params[part])
 
     # To branch, a GPU sends the condition to the host, which launches no kernel until it arrives.
-    # So a small, unsharded model is checked in every step there, without a branch.
-    is_small = sum(x.size for x in state_floats) <= _MOST_AT_ONCE and all(
-        map(stacks.is_whole, state_floats)
-    )
+    # For a small, unsharded model it is faster to run `_adopt` in every step.
+    sizes = [array.size for array in state_floats]
+    is_small = sum(sizes) <= _MOST_AT_ONCE and all(map(stacks.is_whole, state_floats))
     if is_small and accelerators.find_platform() == "gpu":
-        chosen = choose(slice(None), state_floats)
-    else:
-        # Before the backward pass, the branches would add a copy of the floats to its peak memory.
-        state_floats, user_params = _wait_for(
-            jax.lax.stop_gradient(gradients), (state_floats, user_params)
-        )
-        # A branch needs all its operands in memory at once, so a large model takes several.
-        chosen = []
-        for part in _divide([x.size for x in state_floats], _MOST_AT_ONCE):
-            chosen += in_place.only_if(
-                is_first_step, functools.partial(choose, part), state_floats[part]
-            )
-    return list(map(with_gradients_of, chosen, gradient_sources))
+        return adopt_part(slice(None), state_floats)
+
+    # Before the backward pass, the branches would add a copy of the floats to its peak memory.
+    state_floats, user_params = _wait_for(
+        jax.lax.stop_gradient(gradients), (state_floats, user_params)
+    )
+    # A branch needs all its operands in memory at once, so a large model takes several.
+    chosen = []
+    for part in _divide(sizes, _MOST_AT_ONCE):
+        adopt = functools.partial(adopt_part, part)
+        chosen += in_place.only_if(is_first_step, adopt, state_floats[part])
+    return chosen
 
 
 def _wait_for(gradients: list[jax.Array], arrays: Any) -> Any:
     """Returns the arrays, which the compiled program then uses only after all gradients exist."""
     if any(map(varying.axes_of, jax.tree.leaves((gradients, arrays)))):
         return arrays  # Under `shard_map`, a barrier would make each vary over the axes of all.
-    return jax.lax.optimization_barrier((gradients, arrays))[1]
+    _, arrays = jax.lax.optimization_barrier((gradients, arrays))
+    return arrays
 
 
 def _divide(sizes: list[int], limit: int) -> Iterator[slice]:
-    """Splits indices into slices whose sizes sum to at most `limit`; a larger one stays alone."""
+    """Splits indices into slices whose sizes sum to at most `limit`; a larger one stays alone.
+
+    The sizes [3, 4, 9, 1] with the limit 8 give the slices 0:2, 2:3 and 3:4.
+    """
     start, total = 0, 0
     for index, size in enumerate(sizes):
         if index > start and total + size > limit:

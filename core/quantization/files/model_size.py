@@ -66,10 +66,14 @@ def table(report: Compression) -> str:
 
 
 def storage_bits(tensor: Quantized, path: str = "tensor") -> int:
-    """The width in which `integers.pack` can hold the codes of a tensor."""
-    # The signed width that reaches down to -max_abs_code, which a zero point can make exceed
-    # `bits`.
-    needed_bits = max(tensor.bits, (tensor.max_abs_code - 1).bit_length() + 1)
+    """Returns the narrowest width that `integers.pack` supports and that holds a tensor's codes.
+
+    That may exceed the quantizer's `bits`: asymmetric 4-bit codes reach a magnitude of 15, need 5
+    bits as signed integers, and are stored in 8. `path` names the tensor in the error message.
+    """
+    # A signed integer of n bits reaches down to -2^(n - 1).
+    signed_bits = (tensor.max_abs_code - 1).bit_length() + 1
+    needed_bits = max(tensor.bits, signed_bits)
     for bits in integers.BITS:
         if bits >= needed_bits:
             return bits
@@ -86,10 +90,10 @@ def _stored(path: str, leaf: Any) -> StoredTensor:
     if not isinstance(leaf, Quantized):
         return StoredTensor(path, shape, FLOAT, float_bytes, float_bytes)
     bits = storage_bits(leaf, path)
-    # Measure the packed size on shapes alone. Packing runs along the inputs, or a vector's only
-    # axis.
+    # `eval_shape` gives the packed size, with its padding, without packing any data.
     codes = jax.ShapeDtypeStruct(shape or (1,), jnp.int8)
-    pack = functools.partial(integers.pack, bits=bits, axis=max(-2, -codes.ndim))
+    input_axis = -2 if codes.ndim > 1 else -1
+    pack = functools.partial(integers.pack, bits=bits, axis=input_axis)
     packed_bytes = jax.eval_shape(pack, codes).size + 4 * leaf.scale.size
     return StoredTensor(path, shape, bits, float_bytes, packed_bytes)
 

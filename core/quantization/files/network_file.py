@@ -58,29 +58,47 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
 def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[str, Any]) -> None:
     """Writes parameters, clipping thresholds and the JSON metadata `notes` to one file.
 
-    Thresholds come from `clips`, and from the weights that carry their own.
+    `params` may hold trainable weights, which are packed first. See `_collect_clips` for the
+    thresholds that are saved.
     """
     params = jax.tree.map(as_stored, params, is_leaf=is_weight)
     params, clips = processes.gather_missing((params, clips))
-    leaves = dict(named_leaves(params, is_stored))
-    stored = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
-    # Weights with a scale for each group: their own clips would add a bit per weight.
-    groupwise_names = {
-        name
-        for name, leaf in stored.items()
-        if leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
-    }
-    saved_clips = {
-        name: site_clips for name, site_clips in clips.items() if name not in groupwise_names
-    }
-    for name, leaf in stored.items():
-        if carried_clips := input_clips(leaf):
-            # Weights that began with one site have each learned separate thresholds.
-            site = f"{name}/input" if leaf.site in saved_clips else leaf.site
-            saved_clips[site], leaves[name] = carried_clips, dataclasses.replace(leaf, site=site)
+    leaves, saved_clips = _collect_clips(dict(named_leaves(params, is_stored)), clips)
     # The tree structure lets `read` rebuild plain containers without a template.
     notes = notes | {"tree": _encode_structure(params)}
     weight_file.write(path, weight_file.Contents(leaves, saved_clips, notes))
+
+
+def _collect_clips(leaves: dict[str, Any], clips: Clips) -> tuple[dict[str, Any], Clips]:
+    """Gathers the thresholds to save, from `clips` and from the packed weights that carry theirs.
+
+    Args:
+        leaves: arrays and packed weights, by path.
+        clips: the thresholds of weights, by path, and of input activations, by site.
+
+    Returns:
+        The leaves, with each weight's `site` set to the key of its input thresholds, and the
+        thresholds by key.
+    """
+    weights = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
+    saved_clips = dict(clips)
+    for name, weight in weights.items():
+        # Scales are [..., groups, out]. A packed weight does not need its own thresholds, and one
+        # for each group would add a bit per element. The entry stays if the input uses that key.
+        scale_shape = weight.codes.scale.shape
+        has_groups = len(scale_shape) > 1 and scale_shape[-2] > 1
+        if has_groups and weight.site != name:
+            saved_clips.pop(name, None)
+
+    leaves = dict(leaves)
+    for name, weight in weights.items():
+        if carried_clips := input_clips(weight):
+            # Weights that share a site have each learned their own thresholds, so if the site's
+            # key is taken, this weight gets a new one.
+            site = f"{name}/input" if weight.site in saved_clips else weight.site
+            saved_clips[site] = carried_clips
+            leaves[name] = dataclasses.replace(weight, site=site)
+    return leaves, saved_clips
 
 
 def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -155,7 +173,12 @@ def _read_any_format(path: str | os.PathLike[str]) -> weight_file.Contents:
 def _parse_first_format(
     header: dict[str, str], tree: dict[str, Any]
 ) -> tuple[dict[str, Any], Clips]:
-    """Returns the leaves and clips of a file in the first format, which numbers its sites."""
+    """Returns the leaves, by path, and the clips, by site, of a file in the first format.
+
+    `tree` holds the file's arrays as nested dictionaries. Its entry `CLIPS` keys the thresholds by
+    "0", "1" and so on, which are positions in the header's list "sites". The header's "stored" has
+    the original shape and dtype of each quantized weight.
+    """
     numbered_clips = tree.pop(CLIPS, {})
     clips = {
         site: numbered_clips.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))
@@ -168,13 +191,18 @@ def _parse_first_format(
 
 
 def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
-    """Arranges a file's leaves in the pytree structure of `like`; raises if the shapes differ."""
+    """Arranges a file's leaves in the pytree structure of `like`; raises if the shapes differ.
+
+    `leaves` are keyed by their paths in the tree, and `path` is the file's, for the error message.
+    Float arrays are cast to the dtypes in `like`.
+    """
     template_leaves = named_leaves(like, is_weight)
-    # Linen files omit the metadata wrappers ("boxes") that add "/value" to a path in `like`.
-    boxed_names = {
+    # Flax may wrap an array with metadata, so "dense/kernel" in the file can be
+    # "dense/kernel/value" in `like`. Rename the file's leaves to match.
+    template_names = {
         name.removesuffix("/value"): name for name, _ in template_leaves if name not in leaves
     }
-    leaves = {boxed_names.get(name, name): leaf for name, leaf in leaves.items()}
+    leaves = {template_names.get(name, name): leaf for name, leaf in leaves.items()}
     stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
     template_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in template_leaves}
     if stored_shapes != template_shapes:
@@ -195,7 +223,11 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
 
 
 def _encode_structure(params: Any) -> Any:
-    """Returns the structure of a tree of plain containers, as JSON with leaf names; else None."""
+    """Describes a tree of dicts, lists and tuples as JSON; returns None for other containers.
+
+    ``{"w": [array]}`` becomes ``["dict", [["w", ["list", [["leaf", "w/0"]]]]]]``.
+    """
+    # `encode` visits the leaves in the order in which JAX flattens them.
     names = iter(name for name, _ in named_leaves(params, is_stored))
 
     def encode(node: Any) -> Any:
@@ -222,8 +254,8 @@ def _decode_structure(outline: Any, leaves: Mapping[str, Any]) -> Any:
     kind, content = outline
     if kind == "dict":
         return {key: _decode_structure(branch, leaves) for key, branch in content}
-    if kind in ("list", "tuple"):
-        return (list if kind == "list" else tuple)(
-            _decode_structure(branch, leaves) for branch in content
-        )
+    if kind == "list":
+        return [_decode_structure(branch, leaves) for branch in content]
+    if kind == "tuple":
+        return tuple(_decode_structure(branch, leaves) for branch in content)
     return leaves[content] if kind == "leaf" else None

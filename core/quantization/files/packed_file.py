@@ -25,7 +25,7 @@ from ...files import whole_file
 Tensors = dict[str, np.ndarray]
 Table = dict[str, dict[str, Any]]
 
-_CHUNK_BYTES = 2**26  # reading so many takes four times as long as opening a large file
+_CHUNK_BYTES = 2**26  # reading this much takes four times as long as opening a large file
 
 
 def read_tensors(
@@ -130,9 +130,7 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
     for name, fields in table.items():
         codes = unpack(tensors[f"{name}.codes"], fields["width"], tuple(fields["shape"]))
         scale = tensors[f"{name}.scale"]
-        # Aligned from the last axis, the number of scales must divide the number of values.
-        pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
-        if scale.ndim > codes.ndim or any(not scales or size % scales for size, scales in pairs):
+        if not _scale_fits(scale.shape, codes.shape):
             raise ValueError(
                 f"{name} has shape {codes.shape}, which is incompatible with the shape "
                 f"{scale.shape} of its quantization scale"
@@ -141,8 +139,23 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
     return decoded
 
 
+def _scale_fits(scale_shape: tuple[int, ...], codes_shape: tuple[int, ...]) -> bool:
+    """Whether, along each axis, the scales split the codes into groups of equal size.
+
+    Axes are aligned from the last, as in broadcasting. Scales [2, 10] fit codes [64, 10], and
+    scales [3, 10] do not.
+    """
+    if len(scale_shape) > len(codes_shape):
+        return False
+    sizes = zip(reversed(codes_shape), reversed(scale_shape), strict=False)
+    return all(num_scales > 0 and num_codes % num_scales == 0 for num_codes, num_scales in sizes)
+
+
 def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     """Unpacks int8 codes ``[..., in, out]`` of width `bits`; undoes `integers.pack`.
+
+    The codes of each output column are signed integers in a stream of bits, lowest bits first, that
+    runs down the rows of `packed`. At 4 bits, the byte 0xF1 holds 1 and then -1.
 
     Example:
         >>> from gossamer.core.quantization.files.packed_file import unpack
@@ -151,23 +164,26 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     """
     *leading, inputs, outputs = shape
     codes_per_group = 8 // math.gcd(8, bits)  # codes that fill whole bytes
-    byte_rows = -(-inputs // codes_per_group) * codes_per_group * bits // 8
+    padded_inputs = inputs + -inputs % codes_per_group
+    byte_rows = padded_inputs * bits // 8
     if packed.dtype != np.uint8 or packed.shape != (*leading, byte_rows, outputs):
         raise ValueError(
             f"`packed` must be a uint8 array of shape {(*leading, byte_rows, outputs)} to hold "
             f"{bits}-bit values of shape {shape}, got {packed.dtype} {packed.shape}."
         )
-    if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
-        # Shift each value to the top of a byte; the arithmetic shift back extends its sign.
-        high_aligned = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
-        return high_aligned.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (
-            8 - bits
-        )
-    bit_stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
-    bits_by_code = bit_stream.reshape(*leading, inputs, bits, outputs)
-    codes = np.packbits(bits_by_code, axis=-2, bitorder="little").reshape(shape)
-    # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
-    return (codes << (8 - bits)).view(np.int8) >> (8 - bits)
+    # Both cases move each code to the top of a byte of its own.
+    spare_bits = 8 - bits
+    if 8 % bits == 0:  # No code crosses a byte, so shifts suffice, which are many times as fast.
+        shifts = range(spare_bits, -1, -bits)  # 4 and 0 for 4-bit codes
+        by_byte = np.stack([packed << shift for shift in shifts], axis=-2)
+        top_aligned = by_byte.reshape(*leading, -1, outputs)[..., :inputs, :]
+    else:
+        bit_stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
+        bits_by_code = bit_stream.reshape(*leading, inputs, bits, outputs)
+        unsigned = np.packbits(bits_by_code, axis=-2, bitorder="little").reshape(shape)
+        top_aligned = unsigned << spare_bits
+    # The arithmetic shift back extends the sign.
+    return top_aligned.view(np.int8) >> spare_bits
 
 
 def serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
@@ -179,8 +195,9 @@ def serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
 def checksum(header: Mapping[str, str], tensors: Tensors) -> str:
     """The SHA-256 of a file's tensors, and of its header without the checksum itself."""
     entries = {name: text for name, text in header.items() if name != "sha256"}
-    # Files of `quantize` keep all metadata in one entry.
-    digest = hashlib.sha256(entries.get("contents", json.dumps(entries, sort_keys=True)).encode())
+    # A file of `weight_file` has all its metadata in the entry "contents", which is hashed alone.
+    metadata = entries.get("contents", json.dumps(entries, sort_keys=True))
+    digest = hashlib.sha256(metadata.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
         digest.update(tensor.reshape(-1).view(np.uint8).data)

@@ -29,6 +29,7 @@ from ..in_layers.layer_policy import SITES, LayerPolicy
 from ..policy import (
     QUANTIZER_KINDS,
     Policy,
+    Rule,
     decode_quantizer,
     encode_quantizer,
     is_quantized,
@@ -78,23 +79,31 @@ def read_policy(
     if name in named_policies and _describe(named_policies[name], params) == description:
         return name
     # No known policy fits, so build one with a rule for each exact path.
-    weights, activations = (
-        tuple((re.escape(path), _decode(fields)) for path, fields in description[part].items())
-        for part in ("weights", "activations")
-    )
-    return LayerPolicy(weights, activations, description["shares_codes"])
+    weight_rules = _decode_rules(description["weights"])
+    activation_rules = _decode_rules(description["activations"])
+    return LayerPolicy(weight_rules, activation_rules, description["shares_codes"])
+
+
+def _decode_rules(fields_by_path: Mapping[str, Any]) -> tuple[Rule, ...]:
+    """Returns one rule for each path, which gives exactly that path its described quantizer."""
+    return tuple((re.escape(path), _decode(fields)) for path, fields in fields_by_path.items())
 
 
 def _describe(policy: Policy, params: Any) -> dict[str, Any]:
-    """Applies a policy's rules to each weight of a model, and to the activation it multiplies."""
+    """Lists the quantizer that a policy gives each weight in `params`, and each weight's input.
+
+    Returns the JSON object that the module's docstring shows.
+    """
     weights, activations = {}, {}
     for path, _ in named_leaves(params, is_quantized):
         if (quantizer := policy.weight(path)) is not None:
             weights[path] = _encode(quantizer)
-        layer, _, name = path.rpartition("/")
         # `SITES` names the activation that a weight multiplies, such as "input" for "kernel".
-        if name in SITES and (quantizer := policy.activation(f"{layer}/{SITES[name]}")) is not None:
-            activations[f"{layer}/{SITES[name]}"] = _encode(quantizer)
+        layer, _, name = path.rpartition("/")
+        if name in SITES:
+            site = f"{layer}/{SITES[name]}"
+            if (quantizer := policy.activation(site)) is not None:
+                activations[site] = _encode(quantizer)
     shares_codes = not isinstance(policy, LayerPolicy) or policy.shares_codes
     return {"weights": weights, "activations": activations, "shares_codes": shares_codes}
 

@@ -106,29 +106,9 @@ def _is_narrow(codes: Quantized) -> bool:
 
 def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     """Serializes a quantized weight into JSON metadata, and tensors keyed by their suffixes."""
-    quantized, packed = stored.codes, stored.codes.codes
-    arrays = {"scale": quantized.scale, "smoothing": stored.smoothing}
-    # Three cases: repack 2- and 3-bit values at their true width; store the kernels' lines as they
-    # are; or pack any other values at the narrowest width that holds them.
-    if isinstance(packed, PackedCodes) and _is_narrow(quantized):
-        # On the host the lines have no explicit sharding, which would refuse the unpacking.
-        without_steps = PackedCodes(jax.device_get(packed.lines), packed.shape, packed.bits)
-        width, values = quantized.bits, np.asarray(without_steps.astype(jnp.int8))
-        arrays |= {"codes": integers.pack(values, width), "steps": packed.steps}
-    elif isinstance(packed, PackedCodes) and (
-        packed.bits == quantized.bits or packed.steps is not None
-    ):
-        width, arrays = packed.bits, arrays | {"lines": packed.lines, "steps": packed.steps}
-    else:
-        width = min(bits for bits in integers.BITS if bits >= quantized.bits)
-        values = np.asarray(packed.astype(jnp.int8))
-        # Codes with a zero point fit their width only after each block's offset is taken off.
-        if quantized.max_abs_code > 2 ** (width - 1):
-            arrays["offsets"] = _block_min(values, quantized.scale.shape) + np.int8(
-                2 ** (width - 1)
-            )
-            values = values - _spread(arrays["offsets"], values.shape)
-        arrays["codes"] = integers.pack(values, width)
+    quantized = stored.codes
+    width, code_arrays = _serialize_codes(quantized)
+    arrays = {"scale": quantized.scale, "smoothing": stored.smoothing} | code_arrays
     # A user's own quantizer class cannot be restored from JSON, so it and its site are left out.
     has_builtin_quantizer = type(stored.activation) in QUANTIZER_KINDS.values()
     fields = {
@@ -136,16 +116,16 @@ def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
         "dtype": np.dtype(stored.dtype).name,
         "layout": stored.layout and (stored.layout.shape, *stored.layout.axes),
         "codes": (quantized.shape, quantized.bits, quantized.max_abs_code, width),
-        "packed": isinstance(packed, PackedCodes),
+        "packed": isinstance(quantized.codes, PackedCodes),
         "activation": encode_quantizer(stored.activation) if has_builtin_quantizer else None,
         "site": stored.site if has_builtin_quantizer or stored.activation is None else "",
         "rotation": stored.rotation,
     }
-    # A release that ignores the convolution method multiplies image patches by the same weight,
-    # and is only slower.
+    # The other fields are optional. Older releases ignore "convolution" and "quantizer", and still
+    # multiply correctly.
     if stored.convolution:
         fields["convolution"] = stored.convolution
-    if isinstance(stored, StoredInFormat):  # A reader that ignores this still multiplies correctly.
+    if isinstance(stored, StoredInFormat):
         fields["quantizer"] = encode_quantizer(stored.quantizer)
     if stored.adapter is not None:
         fields["adapter"] = dataclasses.asdict(stored.adapter)
@@ -154,44 +134,91 @@ def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
 
+def _serialize_codes(quantized: Quantized) -> tuple[int, dict[str, Any]]:
+    """Returns the bit width of a weight's codes in the file, and their tensors by suffix."""
+    codes = quantized.codes  # `PackedCodes`, or a plain array
+    if isinstance(codes, PackedCodes):
+        if _is_narrow(quantized):
+            # 2- and 3-bit codes take 4 bits in memory; repack them at their true width. Unpacking
+            # fails on explicitly sharded arrays, so it starts from a copy on the host.
+            without_steps = PackedCodes(jax.device_get(codes.lines), codes.shape, codes.bits)
+            values = np.asarray(without_steps.astype(jnp.int8))
+            repacked = integers.pack(values, quantized.bits)
+            return quantized.bits, {"codes": repacked, "steps": codes.steps}
+        if codes.bits == quantized.bits or codes.steps is not None:
+            # The kernels' layout is stored as it is, so loading needs no repacking.
+            return codes.bits, {"lines": codes.lines, "steps": codes.steps}
+
+    width = min(bits for bits in integers.BITS if bits >= quantized.bits)
+    values = np.asarray(codes.astype(jnp.int8))
+    half_range = 2 ** (width - 1)
+    if quantized.max_abs_code <= half_range:
+        return width, {"codes": integers.pack(values, width)}
+    # Asymmetric codes are shifted into the signed range: at 4 bits, a block with codes from -3 to
+    # 12 has the offset 5, and is stored as -8 to 7.
+    offsets = _block_min(values, quantized.scale.shape) + np.int8(half_range)
+    values = values - _spread(offsets, values.shape)
+    return width, {"offsets": offsets, "codes": integers.pack(values, width)}
+
+
 def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stored:
-    """Undoes `_serialize_weight`, reading the tensors whose names begin with `prefix`."""
+    """Rebuilds a packed weight from its JSON metadata `fields`; undoes `_serialize_weight`.
 
-    def pop_tensor(suffix: str) -> Any:
-        return _pop_to_device(tensors, prefix + suffix) if prefix + suffix in tensors else None
-
-    (*shape,), bits, max_abs_code, width = fields["codes"]
-    if f"{prefix}lines" in tensors:
-        values = PackedCodes(pop_tensor("lines"), tuple(shape), width, pop_tensor("steps"))
-    else:
-        values = packed_file.unpack(tensors[f"{prefix}codes"], width, tuple(shape))
-        if f"{prefix}offsets" in tensors:
-            values = values + _spread(tensors[f"{prefix}offsets"], values.shape)
-        if f"{prefix}steps" in tensors:
-            # 2- and 3-bit values go back into the 4-bit lines that the kernels read.
-            values = dataclasses.replace(PackedCodes.of(values, width), steps=pop_tensor("steps"))
-    codes = Quantized(cast(jax.Array, values), pop_tensor("scale"), bits, max_abs_code)
-    # The layout's shape, then its stack, input and output axes; empty if there is none.
-    layout = [*map(tuple, fields["layout"] or ())]
+    Its tensors are those whose names begin with `prefix`, such as "weights/dense/kernel.".
+    """
+    codes = _deserialize_codes(fields, tensors, prefix)
+    layout = None
+    if fields["layout"]:
+        layout_shape, *axes = map(tuple, fields["layout"])  # the stack, input and output axes
+        layout = Layout(layout_shape, Axes(*axes))
     if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
         raise ValueError(f"the file header names an unknown convolution method {method!r}")
     stored = Stored(
-        pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(values)),
+        pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(codes.codes)),
         tuple(fields["shape"]),
         jnp.dtype(fields["dtype"]),
-        Layout(layout[0], Axes(*layout[1:])) if layout else None,
+        layout,
         decode_quantizer(fields["activation"]),
         fields["site"],
-        pop_tensor("smoothing"),
+        _pop_if_present(tensors, f"{prefix}smoothing"),
         fields["rotation"],
         convolution=method,
         edition=Edition(fields.get("edition", UNNAMED_EDITION)),
         adapter=MergedAdapter(**fields["adapter"]) if "adapter" in fields else None,
     )
+    # A weight in another runtime's format, such as Q4_0, also keeps its quantizer, for export.
     quantizer = decode_quantizer(fields.get("quantizer"))
     if isinstance(quantizer, RuntimeFormat):
         return StoredInFormat(**vars(stored), quantizer=quantizer)
     return stored
+
+
+def _deserialize_codes(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Quantized:
+    """Reads one weight's codes and scales from the tensors whose names begin with `prefix`.
+
+    The codes are `PackedCodes` if the file has lines or steps, and otherwise an int8 array.
+    """
+    shape, bits, max_abs_code, width = fields["codes"]  # `width` is the bit width in the file
+    shape = tuple(shape)
+    if f"{prefix}lines" in tensors:
+        lines = _pop_to_device(tensors, f"{prefix}lines")
+        values = PackedCodes(lines, shape, width, _pop_if_present(tensors, f"{prefix}steps"))
+    else:
+        values = packed_file.unpack(tensors[f"{prefix}codes"], width, shape)
+        if f"{prefix}offsets" in tensors:
+            values = values + _spread(tensors[f"{prefix}offsets"], values.shape)
+        if f"{prefix}steps" in tensors:
+            # 2- and 3-bit values go back into the 4-bit lines that the kernels read. The file's
+            # steps are in the kernels' layout already, so they bypass `PackedCodes.of`.
+            values = PackedCodes.of(values, width)
+            values = dataclasses.replace(values, steps=_pop_to_device(tensors, f"{prefix}steps"))
+    scale = _pop_if_present(tensors, f"{prefix}scale")
+    return Quantized(cast(jax.Array, values), scale, bits, max_abs_code)
+
+
+def _pop_if_present(tensors: Tensors, name: str) -> Any:
+    """Pops a tensor and moves it to the device; returns None if the file has no such tensor."""
+    return _pop_to_device(tensors, name) if name in tensors else None
 
 
 def _pop_to_device(tensors: Tensors, name: str) -> jax.Array:
@@ -200,15 +227,16 @@ def _pop_to_device(tensors: Tensors, name: str) -> jax.Array:
 
 
 def _block_min(codes: np.ndarray, scale_shape: tuple[int, ...]) -> np.ndarray:
-    """Returns the minimum of each block of `codes` that shares a scale."""
+    """Returns the minimum of each block of `codes` that shares a scale.
+
+    Codes [64, 10] with scales [2, 10] are reshaped to [2, 32, 10, 1], and give minima [2, 10].
+    """
     scale_shape = (1,) * (codes.ndim - len(scale_shape)) + scale_shape
-    # Split each axis into (blocks, elements per block), and reduce over the latter.
-    split = [
-        n
-        for size, blocks in zip(codes.shape, scale_shape, strict=True)
-        for n in (blocks, size // blocks)
-    ]
-    return codes.reshape(split).min(axis=tuple(range(1, len(split), 2)))
+    split_shape = []
+    for size, num_blocks in zip(codes.shape, scale_shape, strict=True):
+        split_shape += [num_blocks, size // num_blocks]
+    axes_within_blocks = tuple(range(1, len(split_shape), 2))
+    return codes.reshape(split_shape).min(axis=axes_within_blocks)
 
 
 def _spread(offsets: np.ndarray, shape: tuple[int, ...]) -> np.ndarray:

@@ -64,25 +64,28 @@ class Stepped(Quantizer):
         return codes.reshape(weight.shape), steps[..., 0, :], scale[..., 0, :]
 
     def _round_groups(self, groups: jax.Array, axis: int) -> tuple[jax.Array, jax.Array, jax.Array]:
-        """Quantizes groups; returns values, per-group steps and per-channel scales, as rows.h does.
+        """Finds codes, per-group steps and per-channel scales with groups ~ code * step * scale.
 
-        A group lies along `axis`, and the groups of a channel along the axis before it.
+        The 32 values of a group lie along `axis`, and the groups of a channel along the axis before
+        it. At 4 bits, a channel's largest magnitude is 15 * 8 = 120 scales. A group that spans -10
+        to 40 scales gets the step -5, so that 40 has the code -8, and -10 the code 2. The native
+        kernels compute the same in rows.h.
         """
         min_code, max_code = -self.levels - 1, self.levels
         group_min, group_max = _find_extremes(groups, axis)
         # Taken from the groups' extremes, the scale needs no pass of its own over the array.
         channel_max_abs = jnp.maximum(group_max, -group_min).max(axis - 1, keepdims=True)
         scale = positive(channel_max_abs * (1 / self.max_abs_code))
+        # From here on, all values are in units of the scale.
         groups, group_min, group_max = (x * (1 / scale) for x in (groups, group_min, group_max))
-        # The integer step at which a group's largest magnitude is nearest to that of the lowest
-        # code.
-        steps = jnp.clip(
-            jnp.round(jnp.maximum(group_max, -group_min) * (1 / -min_code)), 1, _MAX_STEP
-        )
-        # The lowest code has no positive counterpart. A negative step gives it to a positive
-        # extreme.
+
+        group_max_abs = jnp.maximum(group_max, -group_min)
+        steps = jnp.clip(jnp.round(group_max_abs * (1 / -min_code)), 1, _MAX_STEP)
+        # Codes reach further below zero than above. If the largest magnitude is that of a positive
+        # value, a negative step maps it to the lowest code.
         steps = jnp.where(group_max > -group_min, -steps, steps)
-        return jnp.clip(jnp.round(groups * (1 / steps)), min_code, max_code), steps, scale
+        codes = jnp.clip(jnp.round(groups * (1 / steps)), min_code, max_code)
+        return codes, steps, scale
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         """Returns each channel's scale, and the lowest and highest code; see `Quantizer._range`."""
@@ -91,6 +94,7 @@ class Stepped(Quantizer):
         return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels
 
     def _passes(self) -> bool:
+        """Clipped values keep their gradients too."""
         return True
 
 

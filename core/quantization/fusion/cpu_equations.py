@@ -21,15 +21,18 @@ def list_equations(closed: Any) -> FlatProgram:
 
 
 def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
-    """Returns the jaxpr that an equation runs on a CPU, and its arguments."""
-    # Of a choice between a native kernel and plain JAX, a CPU runs the kernel; a call runs its
-    # body.
-    if (body := native_branch(equation) or called_jaxpr(equation)) is not None:
+    """Returns the jaxpr to inline in place of an equation, and its arguments; None keeps it."""
+    # A choice between a native kernel and plain JAX becomes the kernel, and a call its body.
+    body = native_branch(equation) or called_jaxpr(equation)
+    if body is not None:
         return body, equation.invars
-    if equation.primitive.name == "stop_gradient":  # It would split a kernel from its epilogue.
+    # Inference needs no `stop_gradient`, which would separate a kernel from its epilogue.
+    if equation.primitive.name == "stop_gradient":
         return identity_jaxpr(equation), equation.invars
+    # `platform_dependent` traces to a `cond` that lists the platforms of each branch, such as
+    # (("cuda",), None). None marks the default branch, which comes last.
     if platforms := equation.params.get("branches_platforms"):
-        # The default branch has no names, and comes last.
-        index = next(n for n, names in enumerate(platforms) if names is None or "cpu" in names)
-        return equation.params["branches"][index], equation.invars[1:]
+        cpu_branch = next(n for n, names in enumerate(platforms) if names is None or "cpu" in names)
+        arguments = equation.invars[1:]  # The first operand is the index of the branch.
+        return equation.params["branches"][cpu_branch], arguments
     return None

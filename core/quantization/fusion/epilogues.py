@@ -15,7 +15,7 @@ the labels of some axes, with each label that a reshape has split replaced by it
 
 import collections
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import jax
@@ -34,36 +34,48 @@ _BIAS, _FACTOR, _RESIDUAL = range(3)  # in the order in which the kernel applies
 
 def fuse_epilogues(program: FlatProgram) -> FlatProgram:
     """Returns the program with one step for each kernel call and its epilogue."""
-    users = collections.defaultdict(list)  # positions of equations, by operand
-    for position, equation in enumerate(program.eqns):
-        for variable in variables_among(equation.invars):
-            users[variable].append(position)
-    outputs = set(variables_among(program.outvars))
-    only_user = {
-        x: positions[0]
-        for x, positions in users.items()
-        if len(positions) == 1 and x not in outputs
-    }
-
-    steps = dict(enumerate(program.eqns))
+    only_user = _find_only_users(program)
+    steps = dict(enumerate(program.eqns))  # by position, which stays valid when some are deleted
     for position, equation in enumerate(program.eqns):
         # A native kernel is an FFI call, which its `target_name` identifies.
-        target = isinstance(equation, JaxprEqn) and equation.params.get("target_name")
+        target = equation.params.get("target_name") if isinstance(equation, JaxprEqn) else None
         if target in (calls.MULTIPLY, calls.CONVOLUTION):
             _fuse(position, steps, only_user)
     return program._replace(eqns=[*steps.values()])
 
 
+def _find_only_users(program: FlatProgram) -> dict[Any, int]:
+    """Maps each variable with exactly one use to the position of the equation that uses it.
+
+    The program's outputs are left out, since they must not disappear inside a fused kernel.
+    """
+    users = collections.defaultdict(list)
+    for position, equation in enumerate(program.eqns):
+        for variable in variables_among(equation.invars):
+            users[variable].append(position)
+    outputs = set(variables_among(program.outvars))
+    return {
+        variable: positions[0]
+        for variable, positions in users.items()
+        if len(positions) == 1 and variable not in outputs
+    }
+
+
 def _fuse(position: int, steps: dict[int, Any], only_user: Mapping[Any, int]) -> None:
     """Fuses the kernel call at `position` with its following operations, editing `steps`.
 
-    `only_user` maps each variable with a single use to the position of that use.
+    `steps` holds the program's equations by position, and `only_user` maps each variable with a
+    single use to the position of that use. With a matmul at 3, the addition of its bias at 5 and a
+    ReLU at 6, the entries 3 and 5 are deleted, and 6 becomes the fused call.
     """
     call = _FusedCall(steps[position])
-    # A sum of two matmuls is fused into the first, so the second may find its user gone.
-    while (following := only_user.get(call.result, -1)) in steps and call.absorb(steps[following]):
+    while call.result in only_user:
+        user_position = only_user[call.result]
+        # The sum of two matmuls is fused into the first, so the second may find its user deleted.
+        if user_position not in steps or not call.absorb(steps[user_position]):
+            break
         del steps[position]
-        position = following
+        position = user_position
     # The fused call replaces the last absorbed operation, where all its operands are available.
     steps[position] = call.as_step()
 
@@ -110,45 +122,59 @@ class _FusedCall:
         return Step(self._run, [*self._call.invars, *terms], [self.result])
 
     def _add_term(self, equation: JaxprEqn) -> bool:
-        """Fuses an `add` or `mul` as the bias, factor or residual; returns whether it fits one."""
+        """Fuses an `add` or `mul` as the bias, factor or residual; returns whether it fits one.
+
+        For a result [rows, outputs], adding a vector [outputs] is a bias, multiplying by a scalar
+        is a factor, and adding an array [rows, outputs] is a residual.
+        """
         if shape_of(equation.outvars[0]) != shape_of(self.result):
-            return False  # the kernel's result is broadcast
-        (term,) = (x for x in equation.invars if x is not self.result)
-        layout = labels.layout_of_operand(term, self._layout)
+            return False  # The kernel cannot broadcast its result to a larger shape.
+        (term,) = (operand for operand in equation.invars if operand is not self.result)
+        term_layout = labels.layout_of_operand(term, self._layout)
         rows, outputs = self._kernel_layout
-        # Each kind of term is known by its primitive, and by the axes along which it varies.
+        # Each kind of term is known by its primitive, and by the labels along which it varies.
         signatures = {
             _BIAS: ("add", set(finest(outputs))),
             _FACTOR: ("mul", set()),
             _RESIDUAL: ("add", set(finest(rows, outputs))),
         }
-        # The kernel's order is fixed, so only kinds after the last fused one are possible.
-        for kind in range(max(self._terms, default=-1) + 1, len(signatures)):
-            if signatures[kind] == (equation.primitive.name, set(finest(*layout))):
-                self._terms[kind] = term, layout
+        signature = equation.primitive.name, set(finest(*term_layout))
+        # The kernel's order is fixed, so a bias cannot follow a factor, for example.
+        last_fused_kind = max(self._terms, default=-1)
+        for kind, expected in signatures.items():
+            if kind > last_fused_kind and signature == expected:
+                self._terms[kind] = term, term_layout
                 return True
         return False
 
     def _run(self, *operands: jax.Array) -> jax.Array:
         """Calls the kernel with its epilogue; `operands` are the kernel's, then the fused terms."""
         num_kernel_operands = len(self._call.invars)
-        # The kernel reads an empty array as a missing term, and each term flat, in its own order.
-        absent = np.zeros(0, np.float32)
+        epilogue = self._make_epilogue_operands(operands[num_kernel_operands:])
+        # XLA needs the memory order of each operand of an FFI call; (0,) is that of a vector.
+        memory_orders = (*self._call.params["input_layouts"], *[(0,)] * len(epilogue))
+        call = self._call.replace(params=self._call.params | {"input_layouts": memory_orders})
+        (output,) = bind(call, [*operands[:num_kernel_operands], *epilogue])
+        # Apply the absorbed reshapes and transposes to the kernel's [rows, outputs].
+        return labels.rearrange(output, self._kernel_layout, finest(*self._layout), self._layout)
+
+    def _make_epilogue_operands(self, arrays: Sequence[jax.Array]) -> list[Any]:
+        """Returns the kernel's extra operands: bias, residual, factor and activation, as vectors.
+
+        `arrays` are the values of the fused terms, in the order of `_terms`. The list is empty if
+        there is no epilogue. `read_epilogue` in epilogue_call.h reads it.
+        """
+        if not self._terms and self._activation == library.NO_ACTIVATION:
+            return []
+        absent = np.zeros(0, np.float32)  # The kernel skips an empty term.
         terms: dict[int, Any] = {_BIAS: absent, _FACTOR: np.ones(1, np.float32), _RESIDUAL: absent}
-        for (kind, (_, layout)), x in zip(
-            self._terms.items(), operands[num_kernel_operands:], strict=True
-        ):
-            arranged = labels.rearrange(x, layout, finest(*layout), self._kernel_layout)
-            terms[kind] = jax.lax.reshape(arranged, [arranged.size])
-        epilogue = []  # see `read_epilogue` of epilogue_call.h
-        if self._terms or self._activation != library.NO_ACTIVATION:
-            activation = np.array([self._activation], np.int32)
-            epilogue = [terms[_BIAS], terms[_RESIDUAL], terms[_FACTOR], activation]
-        # The FFI call needs a memory layout for each operand; those of the epilogue are vectors.
-        layouts = (*self._call.params["input_layouts"], *[(0,)] * len(epilogue))
-        call = self._call.replace(params=self._call.params | {"input_layouts": layouts})
-        (y,) = bind(call, [*operands[:num_kernel_operands], *epilogue])
-        return labels.rearrange(y, self._kernel_layout, finest(*self._layout), self._layout)
+        for kind, array in zip(self._terms, arrays, strict=True):
+            # The term may have followed reshapes and transposes; undo them to get [rows, outputs].
+            _, layout = self._terms[kind]
+            in_kernel_order = labels.rearrange(array, layout, finest(*layout), self._kernel_layout)
+            terms[kind] = jax.lax.reshape(in_kernel_order, [in_kernel_order.size])
+        activation = np.array([self._activation], np.int32)
+        return [terms[_BIAS], terms[_RESIDUAL], terms[_FACTOR], activation]
 
 
 def _layout_after(equation: JaxprEqn, layout: Layout) -> Layout | None:

@@ -9,7 +9,7 @@ Such a function is an "idiom". A program (`FlatProgram`) is a flat list of jaxpr
 
 import functools
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -82,34 +82,49 @@ def replace_idioms(program: FlatProgram) -> FlatProgram:
     An intermediate result is still computed if another equation uses it.
     """
     producers = _producers_of(program)
-    steps = [next(_recognize(equation, producers), equation) for equation in program.eqns]
+    # A `Step` replaces only the idiom's last equation. The earlier ones then become dead code.
+    steps = [_recognize(equation, producers) or equation for equation in program.eqns]
     return program._replace(eqns=drop_unused(steps, program.outvars))
 
 
-def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
-    """Yields a `Step` for each activation or layer norm whose last operation is `equation`."""
+def _recognize(equation: JaxprEqn, producers: Producers) -> Step | None:
+    """Returns a `Step` for the activation or layer norm that ends in `equation`, if there is one.
+
+    A `mul`, for example, may be the last operation of the SiLU ``x * sigmoid(x)``.
+    """
     for idiom in _IDIOMS_BY_LAST_PRIMITIVE.get(equation.primitive.name, ()):
         result: Any = equation.outvars[0]
         # Only nonempty float32 arrays [..., rows, features] are replaced.
         if result.aval.dtype != jnp.float32 or result.aval.ndim < 2 or not result.aval.size:
-            return
-        if arguments := _match(_trace(idiom, result.aval.shape), result, producers):
-            yield Step(_native_layer_norm if idiom in _LAYER_NORMS else idiom, arguments, [result])
+            return None
+        pattern = _trace(idiom, result.aval.shape)
+        if arguments := _match(pattern, result, producers):
+            # A layer norm has its own kernel. An activation stays the same function, which
+            # `fuse_epilogues` can then merge into the matmul before it.
+            function = _native_layer_norm if idiom in _LAYER_NORMS else idiom
+            return Step(function, arguments, [result])
+    return None
 
 
 @functools.lru_cache(maxsize=256)
 def _trace(idiom: Callable[..., jax.Array], shape: tuple[int, ...]) -> FlatProgram:
     """Traces an activation or layer norm for an input shape, as the pattern to match."""
-    along_last = (*[1] * (len(shape) - 1), shape[-1])
-    # A layer norm's arguments are x, scale, bias and epsilon; an activation has only x.
-    shapes = [shape, along_last, along_last, ()] if idiom in _LAYER_NORMS else [shape]
-    arguments = (jax.ShapeDtypeStruct(each, jnp.float32) for each in shapes)
+    shapes = [shape]
+    if idiom in _LAYER_NORMS:
+        per_feature = (1,) * (len(shape) - 1) + (shape[-1],)
+        shapes += [per_feature, per_feature, ()]  # scale, bias and epsilon
+    arguments = [jax.ShapeDtypeStruct(argument_shape, jnp.float32) for argument_shape in shapes]
     return list_equations(jax.make_jaxpr(idiom)(*arguments))
 
 
 def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any] | None:
-    """Matches a pattern backward from `result`; returns its input variables, or None."""
-    pattern_producers, arguments = _producers_of(pattern), {}
+    """Tests whether a program computes its variable `result` by the equations of `pattern`.
+
+    Returns the program's variables that stand for the pattern's inputs, or None without a match.
+    The pattern ``x * sigmoid(x)`` matches ``c`` in ``b = sigmoid(a); c = a * b``, and gives [a].
+    """
+    pattern_producers = _producers_of(pattern)
+    arguments = {}  # the program's variable for each input of the pattern
 
     def is_match(wanted: Any, found: Any) -> bool:
         """Whether the program's variable `found` is computed like the pattern's `wanted`."""
@@ -117,7 +132,8 @@ def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any]
             return False
         if isinstance(wanted, Literal):
             return isinstance(found, Literal) and np.array_equal(wanted.val, found.val)
-        if wanted not in pattern_producers:  # an argument, which must be the same in all its places
+        if wanted not in pattern_producers:
+            # An input of the pattern matches any variable, but the same one at each of its uses.
             return arguments.setdefault(wanted, found) is found
         if isinstance(found, Literal) or found not in producers:
             return False
@@ -128,7 +144,9 @@ def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any]
         )
         return is_same and all(map(is_match, pattern_equation.invars, equation.invars))
 
-    return [arguments[x] for x in pattern.invars] if is_match(pattern.outvars[0], result) else None
+    if not is_match(pattern.outvars[0], result):
+        return None
+    return [arguments[variable] for variable in pattern.invars]
 
 
 def _producers_of(program: FlatProgram) -> Producers:

@@ -26,13 +26,14 @@ class Inference:
     def __init__(self, function: Callable[..., Any]):
         self._function = function
         self._unfused = jax.jit(self._call, static_argnums=0)
-        # The latest parameters, and the program that holds them.
+        # A snapshot of the latest parameters, and the function that `_bind` returned for them.
         self._bound: tuple[_Snapshot, Callable[..., Any]] | None = None
 
     def __call__(self, params: Any, /, *inputs: Any, **keywords: Any) -> Any:
         """Returns the outputs. Keywords that are booleans or strings are not traced."""
         flags = tuple((key, x) for key, x in keywords.items() if isinstance(x, bool | str))
-        arguments = inputs, {key: x for key, x in keywords.items() if key not in dict(flags)}
+        traced_keywords = {key: x for key, x in keywords.items() if not isinstance(x, bool | str)}
+        arguments = inputs, traced_keywords
         has_mesh = not jax.sharding.get_abstract_mesh().empty
         # Fused kernels have no rules for derivatives or `vmap`, and run on one device.
         if is_transformed() or has_mesh or _is_on_several_devices(arguments):
@@ -40,7 +41,8 @@ class Inference:
         # The fused program embeds some parameters, so it is rebuilt when any of them is replaced.
         if self._bound is None or not self._bound[0].matches(params):
             self._bound = _Snapshot(params), self._bind(params)
-        return self._bound[1](flags, arguments)
+        _, run_with_params = self._bound
+        return run_with_params(flags, arguments)
 
     def _call(self, flags: Flags, params: Any, arguments: Any) -> Any:
         inputs, keywords = arguments
@@ -67,9 +69,9 @@ class _Snapshot:
     """The objects that a tree of parameters holds, to notice when one is replaced."""
 
     def __init__(self, params: Any):
-        # A plain `Stored` weight cannot change, and looking into all of them would take a twentieth
-        # of MiniLM's call for one short text. Its subclass with clipping thresholds has a
-        # dictionary, which can.
+        # A `Stored` weight is immutable, so it counts as one leaf; flattening all of them would add
+        # a twentieth to MiniLM's time for a short text. Subclasses are flattened, since one holds a
+        # mutable dictionary of clipping thresholds.
         self._parts, self._tree = jax.tree.flatten(params, is_leaf=lambda x: type(x) is Stored)
 
     def matches(self, params: Any) -> bool:

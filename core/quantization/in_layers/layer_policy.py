@@ -16,6 +16,7 @@ from ..quantizer import Quantizer
 from ..tensor import FLOAT
 
 SITES = {"kernel": "input", "recurrent": "hidden"}  # the activation that each weight multiplies
+_WEIGHT_BY_SITE = {site: weight for weight, site in SITES.items()}
 _WEIGHTS = (*SITES, "embedding")  # the parameters that layers accept as codes
 
 
@@ -88,9 +89,10 @@ class _Kept(Required):
         """Whether `path` is a weight that `regex` matches, or the activation that it multiplies."""
         layer, _, name = path.rpartition("/")
         # An activation's path is tested as that of its weight: "layer/input" as "layer/kernel".
-        weight = next((weight for weight, site in SITES.items() if site == name), name)
-        # Under a traced policy, the paths of the same model start with the collection's name.
-        return any(matches_path(self.regex, f"{root}{layer}/{weight}") for root in ("", "params/"))
+        weight_path = f"{layer}/{_WEIGHT_BY_SITE.get(name, name)}"
+        # Traced policies see the same weight as "params/layer/kernel", so accept that spelling too.
+        spellings = weight_path, f"params/{weight_path}"
+        return any(matches_path(self.regex, spelling) for spelling in spellings)
 
     def __repr__(self) -> str:
         return repr(self.regex)

@@ -73,8 +73,8 @@ def site_quantizer(
     if quantizer is None or _calibrates(layer):
         return None, {}
     clips: Any = {}
-    # Only a quantizer that has parameters needs a variable.
-    if jax.eval_shape(quantizer.init, x):
+    has_parameters = bool(jax.eval_shape(quantizer.init, x))  # `init` returns {} without any
+    if has_parameters:
         if not layer.has_variable(CLIPS, name) and not layer.is_mutable_collection(CLIPS):
             raise ValueError(
                 f"`variables` lack the clipping thresholds of {site_name(layer, name)}. Add them "
@@ -135,19 +135,27 @@ def choose_clips(model: Any, params: Any, *inputs: Any, **keywords: Any) -> dict
     _, recorded = model.apply({"params": params}, *inputs, **options, **keywords)
     # The float pass visits more sites than the quantized one, where some inputs are already codes.
     variable_shapes = jax.eval_shape(lambda: model.init(jax.random.key(0), *inputs, **keywords))
-    activation_clips = _select_visits(recorded.get(CALIBRATION, {}), variable_shapes.get(CLIPS, {}))
+    activation_clips = _select_clips(recorded.get(CALIBRATION, {}), variable_shapes.get(CLIPS, {}))
     return activation_clips | {WEIGHTS: fake_quantize(model.policy).init(params)}
 
 
-def _select_visits(noted: Any, needed: Mapping[str, Any]) -> Any:
-    """Returns the thresholds that a calibration pass recorded, for the sites in `needed` only."""
-    if isinstance(noted, tuple):  # `sow` collects the visits of a site; each site is visited once.
-        return noted[0]
-    return {name: _select_visits(noted[name], branch) for name, branch in needed.items()}
+def _select_clips(recorded: Any, needed: Mapping[str, Any]) -> Any:
+    """Returns the thresholds that a calibration pass recorded, for the sites in `needed` only.
+
+    Both are nested dictionaries, keyed by layer and then by site. Flax's `sow` records a tuple with
+    one entry per call, so ``{"dense": {"input": (clips,)}}`` gives ``{"dense": {"input": clips}}``.
+    """
+    if isinstance(recorded, tuple):
+        return recorded[0]  # Each site is called once.
+    return {name: _select_clips(recorded[name], branch) for name, branch in needed.items()}
 
 
 def split_clips(variables: Mapping[str, Any]) -> dict[str, Any]:
-    """Moves the clips that are trained among "params" into their own collection."""
+    """Moves the clipping thresholds out of "params", where the optimizer trains them.
+
+    ``{"params": {"dense": d, "clips": c}}`` becomes ``{"params": {"dense": d}, "clips": c}``, the
+    form that the layers read.
+    """
     if "params" not in variables:
         raise ValueError(
             "for a Linen module, pass the full variables dictionary, such as "
@@ -173,6 +181,7 @@ def is_deployed_by_layers(variables: Any) -> bool:
 def find_float_weights(policy: Policy, params: Any) -> dict[str, Quantizer]:
     """Returns, by path, the quantizer of each selected weight that is not quantized yet."""
     leaves = dict(named_leaves(params, is_quantized))
+    # Dummy leaves keep `weight_paths` from descending into the fields of a `Quantized`.
     selected = weight_paths(policy, dict.fromkeys(leaves, 0))
     return {
         path: quantizer for path, quantizer in selected.items() if not is_quantized(leaves[path])

@@ -98,20 +98,24 @@ def find_linen(model: Any) -> Any:
 def attach_roundings(model: Any, variables: Any) -> Any:
     """Wraps each weight that a Linen model quantizes in a `Trainable`, ready for packing.
 
-    Returns `variables` unchanged if they already contain a quantized weight, if they are not a
-    dictionary, or if no plan is known for the model.
+    `model` is the quantized module, the float one, or a function of the same variables. Returns
+    `variables` unchanged if they already contain a quantized weight, if they are not a dictionary,
+    or if no plan is known for the model.
     """
     if has_weights(variables) or not isinstance(variables, Mapping):
         return variables
+
+    def take_float_params(plan: Plan) -> dict[str, Any]:
+        float_variables, _ = linen_variables.split(variables, plan)
+        return linen_variables.take_params(float_variables)
+
     module = find_linen(model)
-    # `quantize` keeps its plan in this attribute.
+    # Only a module from `quantize` has a plan, in this attribute.
     plan = getattr(module, marks.MARK, None)
-    if plan is None:  # the float module, or a function of the same variables
+    if plan is None:
         # Look for the plan under which this process has called a model with these parameter shapes.
-        plan = plans.recall(
-            None if module is None else type(module),
-            lambda plan: linen_variables.take_params(linen_variables.split(variables, plan)[0]),
-        )
+        module_class = None if module is None else type(module)
+        plan = plans.recall(module_class, take_float_params)
     elif "params" not in variables:
         raise ValueError(
             "for a Linen module, `params` must be the full variables dictionary that you pass to "

@@ -43,10 +43,10 @@ def quantize(module: Any, plan: Plan) -> Any:
         )
     if module.parent is not None:
         raise ValueError(_NO_SUBMODULE)
-    # Plans of the same class share their decisions. The copy keeps its plan in the attribute
-    # `MARK`.
+    # The class lets equal models reuse each other's choices of how to quantize each weight.
     plan.kind = type(module)
-    return _recast(module, _subclass(type(module)), {MARK: plan})
+    quantized_class = _subclass(type(module))
+    return _recast(module, quantized_class, {MARK: plan})  # `MARK` names the plan's attribute.
 
 
 def find_plan(module: Any) -> Plan | None:
@@ -77,7 +77,7 @@ def _subclass(kind: type) -> type:
     }
     # Declare the attribute that holds the plan as a dataclass field.
     namespace |= {"__annotations__": {MARK: Any}, MARK: dataclasses.field(default=None, repr=False)}
-    # The class may have a hash of its own, since its fields have none.
+    # Hash like the float module, whose class may define its own hash for unhashable fields.
     namespace["__hash__"] = lambda self: hash(in_float(self))
     namespace["__init_subclass__"] = classmethod(_refuse_subclass)
     return methods.subclass((_subclass, kind), namespace)
@@ -110,23 +110,28 @@ class _Overrides:
     def init(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """Initializes as the module does; learned clips get their first values from the inputs."""
         variables = in_float(self).init(rngs, *inputs, **keywords)
-        calibrate_with = functools.partial(
-            _calibrate, getattr(self, MARK), variables=variables, inputs=inputs
-        )
-        return _repeat_init(in_float(self), rngs, keywords, calibrate_with)
+
+        def add_calibrated_clips(rerun_init: Callable[..., Any], keywords: Any) -> Any:
+            return _calibrate(getattr(self, MARK), rerun_init, variables, inputs, keywords)
+
+        # Calibration needs the activations, so the forward pass of `init` runs a second time.
+        return _repeat_init(in_float(self), rngs, keywords, add_calibrated_clips)
 
     def init_with_output(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """Like Linen's `init_with_output`, with the outputs of the quantized model."""
-        # The model runs twice, so undo what the first run changes in its arguments.
+        # The model runs again below, so undo what `init` changes in mutable arguments.
         effects = Effects(inputs, keywords)
         variables = self.init(rngs, *inputs, **keywords)
         effects.undo()
 
         def run_quantized(rerun_init: Callable[..., Any], keywords: Any) -> Any:
-            plan, reachable = getattr(self, MARK), (inputs, keywords)
-            return _run(plan, lambda x: rerun_init(x, *inputs, **keywords), variables, reachable)
+            def forward(variables: Any) -> Any:
+                return rerun_init(variables, *inputs, **keywords)
 
-        return _repeat_init(in_float(self), rngs, keywords, run_quantized), variables
+            return _run(getattr(self, MARK), forward, variables, reachable=(inputs, keywords))
+
+        outputs = _repeat_init(in_float(self), rngs, keywords, run_quantized)
+        return outputs, variables
 
     def from_float(self: Any, variables: Any, *inputs: Any, **keywords: Any) -> Any:
         """Adds the clips of the policy, if any, to float variables; takes what `apply` takes."""
@@ -142,7 +147,11 @@ class _Overrides:
         return _calibrate(plan, in_float(self).apply, variables, inputs, keywords)
 
     def clone(self: Any, *, parent: Any = None, **changes: Any) -> Any:
-        """Clones the module; `bind` and `nn.apply` do so with a scope as the parent."""
+        """Clones the module, which stays quantized under the same plan.
+
+        Linen's `bind` and `nn.apply` bind a module by cloning it with a scope as its parent. The
+        result is then a proxy, since Flax would run the methods of a bound module in float.
+        """
         if isinstance(parent, flax.core.Scope):
             return _Bound(self.clone(**changes), parent)
         return quantize(in_float(self).clone(parent=parent, **changes), getattr(self, MARK))
@@ -181,16 +190,21 @@ class _Bound:
 
         def run(variables: Any, /, *inputs: Any, **keywords: Any) -> Any:
             root = self._bind(variables, scope.rng_counters)
-            inner = root.scope
-            return self._select(root)(*inputs, **keywords), inner.mutable_variables()
+            inner_scope = root.scope
+            outputs = self._select(root)(*inputs, **keywords)
+            return outputs, inner_scope.mutable_variables()
 
         if scope.flags.get("initializing"):  # by `nn.init`, so there is nothing to quantize yet
             outputs, changed = run(scope.variables(), *inputs, **keywords)
         else:
-            reachable = inputs, keywords, scope.rng_counters
             outputs, changed = _run(
-                plan, lambda x: run(x, *inputs, **keywords), scope.variables(), reachable, True
+                plan,
+                lambda variables: run(variables, *inputs, **keywords),
+                scope.variables(),
+                reachable=(inputs, keywords, scope.rng_counters),
+                returns_variables=True,
             )
+        # The call ran in a temporary scope, so copy its updates, such as batch statistics, back.
         for collection, entries in changed.items():
             for name, value in entries.items():
                 scope.put_variable(collection, name, value)
@@ -208,27 +222,40 @@ class _Bound:
         return self._model, self._scope.variables()
 
     def _bind(self, variables: Any, counters: Any) -> Any:
-        """Returns the float module, bound to a scope of the current trace."""
+        """Binds the float module to `variables`, in a new Flax scope that mirrors the proxy's.
+
+        A Flax scope can be used only in the JAX trace that created it, so each call needs its own.
+        `counters` counts, for each random stream, the keys that have been drawn from it.
+        """
         outer = self._scope
         inner = flax.core.bind(variables, mutable=outer.mutable, flags=outer.flags)
-        # Share the outer scope's keys, and count their uses in `counters`.
         inner.rngs, inner.rng_counters = outer.rngs, counters
         return in_float(self._model).clone(parent=inner, _deep_clone=True)
 
     def _find(self) -> Any:
-        """Returns the submodule, method or attribute of the float module that this stands for."""
+        """Returns the float module's submodule, method or attribute that this proxy stands for.
+
+        Looking it up runs the module's `setup`. Fresh counters keep that from using up the random
+        keys of later calls.
+        """
         variables, plan = self._scope.variables(), getattr(self._model, MARK)
-        # Kept, since submodules refer to their parents weakly.
+        # `_root` keeps the module alive, since submodules refer to their parents only weakly.
         self._root = self._bind(variables, dict.fromkeys(self._scope.rngs, 0))
         try:
             return self._select(self._root)
-        except flax.errors.ScopeParamShapeError:  # `setup` has asked for a packed weight
-            dequantized = _run(plan, lambda variables: variables, variables, ())
+        except flax.errors.ScopeParamShapeError:
+            # `setup` has read a packed weight, where Flax expects an array. A quantized call of
+            # the identity function returns the weights as arrays.
+            dequantized = _run(plan, lambda variables: variables, variables, reachable=())
             self._root = self._bind(dequantized, dict.fromkeys(self._scope.rngs, 0))
             return self._select(self._root)
 
     def _descend(self, step: Callable[[Any], Any]) -> Any:
-        """Follows an attribute or item access, and wraps any modules and methods in proxies."""
+        """Applies `step`, an attribute or item access, to the part that this proxy stands for.
+
+        Modules and methods in the result become proxies, so that calling them stays quantized:
+        ``bound.encoder`` is a proxy, ``bound.layers`` a tuple of them, ``bound.width`` a number.
+        """
         part = _Bound(self._model, self._scope, lambda root: step(self._select(root)))
         selected = part._find()
         if _is_module_or_method(selected):
@@ -251,47 +278,59 @@ def _run(
     reachable: Any,
     returns_variables: bool = False,
 ) -> Any:
-    """Calls a function of the float module's variables, with their weights quantized.
+    """Calls ``function(float_variables)`` with quantized weights, and returns its result.
 
-    `reachable` holds the Python objects that the function may change. With `returns_variables`, the
-    function returns a pair, whose second part has the mutable collections.
+    Args:
+        plan: how to quantize each weight.
+        function: runs the float module on its variables.
+        variables: the quantized module's variables, which include the clipping thresholds.
+        reachable: the Python objects that `function` may mutate; such changes outlast its trace.
+        returns_variables: whether `function` returns ``(outputs, mutable_collections)``, as Linen's
+            `apply` does with `mutable`.
     """
     float_variables, clips = linen_variables.split(variables, plan)
     weights = linen_variables.find_weights(float_variables, clips, plan)
 
+    def call_function(_: Call, quantized_by_path: Mapping[str, Any]) -> Any:
+        return function(linen_variables.replace(float_variables, quantized_by_path))
+
     def restore_float_weights(call: Call) -> None:
-        """Puts the original weights and their thresholds back into the returned variables."""
+        """Keeps quantized weights out of the returned collections, as with ``mutable=True``.
 
-        def restore(name: str, leaf: Any) -> Any:
-            """Returns the original weight if `leaf` is its unchanged copy; else `leaf`."""
-            # `find_origin` gives the path of the weight that a leaf stands for. A float weight is
-            # wrapped in a `Parameter`, whose `value` is the array.
-            if call.find_origin(leaf) == name:
-                return getattr(weights[name], "value", weights[name])
-            return leaf
+        The caller gets back the weights that it passed, and their thresholds.
+        """
+        if not returns_variables or call.effects.outputs is None:  # None if `function` has raised
+            return
 
-        # Weights among the returned variables must not come back quantized.
-        if returns_variables and call.effects.outputs is not None:
-            outputs, changed = call.effects.outputs
-            changed = linen_variables.map_leaves(restore, changed)
-            call.effects.outputs = outputs, linen_variables.add_clips(changed, clips)
+        def restore(path: str, leaf: Any) -> Any:
+            is_unchanged_weight = call.find_origin(leaf) == path
+            if not is_unchanged_weight:
+                return leaf
+            # `find_weights` wraps a float weight in a `Parameter`, whose `value` is the array.
+            return getattr(weights[path], "value", weights[path])
 
-    return run_call(
-        weights,
-        reachable,
-        lambda _, x: function(linen_variables.replace(float_variables, x)),
-        restore_float_weights,
-    )
+        outputs, collections = call.effects.outputs
+        collections = linen_variables.map_leaves(restore, collections)
+        call.effects.outputs = outputs, linen_variables.add_clips(collections, clips)
+
+    return run_call(weights, reachable, call_function, review=restore_float_weights)
 
 
 def _repeat_init(
     module: Any, rngs: Any, keywords: Mapping[str, Any], use: Callable[..., Any]
 ) -> Any:
-    """Reruns a module's `init` pass on existing variables, through the callback `use`.
+    """Lets `use` repeat the forward pass of a module's `init`, with parameters that exist already.
 
-    ``use(rerun, keywords=...)`` receives ``rerun(variables, *inputs, **keywords) -> outputs``.
-    Linen's `apply` would differ: it fills caches, and averages batch statistics over axes that only
-    the training step has.
+    Calibration and `init_with_output` need that pass. Linen's `apply` would differ from it: it
+    fills caches, and averages batch statistics over axes that only the training step has.
+
+    Args:
+        module: the float module.
+        rngs: the random keys that were passed to `init`.
+        keywords: the keyword arguments that were passed to `init`.
+        use: called as ``use(rerun, keywords=...)``, with the keywords that are meant for the
+            module's method; ``rerun(variables, *inputs, **keywords)`` returns that method's
+            outputs. The result of `use` is returned.
     """
     method = keywords.get("method") or "__call__"
 
@@ -309,14 +348,16 @@ def _repeat_init(
         # While initializing, the pass creates its other collections anew, as `init` does.
         given = {"params": variables["params"]} if is_initializing else variables
         apply = flax.core.apply(call_method, flax.core.DenyList("params"), flags=flags)
-        return apply(given, *inputs, rngs=rngs, **keywords)[0]
+        outputs, _ = apply(given, *inputs, rngs=rngs, **keywords)
+        return outputs
 
     call_keywords = {name: x for name, x in keywords.items() if name not in _OPTIONS_OF_INIT}
+    rerun_as_init, rerun_as_apply = functools.partial(rerun, True), functools.partial(rerun, False)
     try:
-        return use(functools.partial(rerun, True), keywords=call_keywords)
+        return use(rerun_as_init, keywords=call_keywords)
     except flax.errors.FlaxError:
-        # A layer such as `nn.WeightNorm` must write parameters while it is initialized.
-        return use(functools.partial(rerun, False), keywords=call_keywords)
+        # A layer such as `nn.WeightNorm` writes parameters while it is initialized, which fails.
+        return use(rerun_as_apply, keywords=call_keywords)
 
 
 def _calibrate(
@@ -324,14 +365,17 @@ def _calibrate(
 ) -> Any:
     """Returns `variables` plus the clipping thresholds calibrated on one call of `function`.
 
-    That call also records in `plan` how each weight is quantized.
+    That call, ``function(variables, *inputs, **keywords)``, also records in `plan` how each weight
+    is quantized.
     """
 
-    def call(arrays: Any, others: Any, /, *inputs: Any, **keywords: Any) -> Any:
-        given = linen_variables.replace({**variables, **others}, arrays)
+    def call(params_by_path: Any, other_collections: Any, /, *inputs: Any, **keywords: Any) -> Any:
+        """Calls `function` with the flat dictionary of parameters that `calibrate` works on."""
+        given = linen_variables.replace({**variables, **other_collections}, params_by_path)
         return function(given, *inputs, **keywords)
 
-    others = {name: x for name, x in variables.items() if name != "params"}  # may be mere shapes
-    params = linen_variables.take_params(variables)
-    clips = calibrate(plan, call, params, (others, *inputs), keywords)
+    # These may be shapes without values, so they are traced as an input, and not closed over.
+    other_collections = {name: x for name, x in variables.items() if name != "params"}
+    params_by_path = linen_variables.take_params(variables)
+    clips = calibrate(plan, call, params_by_path, (other_collections, *inputs), keywords)
     return linen_variables.add_clips(variables, clips)

@@ -26,17 +26,25 @@ _CLIP = re.compile(r"(.+?)_((?:weight|input)_\w+)")
 
 
 def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
-    """Separates the float module's variables from the clipping thresholds of each weight."""
+    """Separates the float module's variables from the clipping thresholds of each weight.
+
+    The parameter "params/dense/kernel_input_clip_low" leaves the variables, and is returned as
+    ``clips["params/dense/kernel"]["input_clip_low"]``.
+    """
     clips: dict[str, Params] = {}
 
     def remove_clips(path: str, layer: dict[str, Any]) -> dict[str, Any]:
         """Moves the thresholds in one layer's dictionary to `clips`, and returns the rest."""
         for key in [*layer]:
-            # The groups are the weight's name and the threshold's. A user's parameter may have such
-            # a name too, so the weight must exist, and its quantizer must learn that threshold.
             match = _CLIP.fullmatch(str(key))
-            if match and match[1] in layer and plan.learns(f"{path}/{match[1]}", match[2]):
-                clips.setdefault(f"{path}/{match[1]}", {})[match[2]] = layer.pop(key)
+            if match is None:
+                continue
+            weight_name, clip_name = match.groups()
+            weight_path = f"{path}/{weight_name}"
+            # A user's parameter may have such a name too, so the weight must exist, and its
+            # quantizer must learn that threshold.
+            if weight_name in layer and plan.learns(weight_path, clip_name):
+                clips.setdefault(weight_path, {})[clip_name] = layer.pop(key)
         return layer
 
     return _map_layers(remove_clips, variables), clips
@@ -64,19 +72,21 @@ def take_params(variables: Any) -> dict[str, Any]:
 
 
 def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dict[str, Any]:
-    """Returns, by path, the weights that a call must track.
+    """Returns, by path, the weights whose matmuls a quantized call must intercept.
 
-    These are the float parameters that the plan selects. If any weight is already quantized, they
-    are the quantized weights and their merged LoRA matrices instead.
+    For float variables, these are the parameters that the plan selects, each with its thresholds
+    from `clips`. If any weight is already quantized, they are the quantized weights, and the LoRA
+    matrices that were merged into them.
     """
     leaves = _name_leaves(variables)
     if quantized := {name: x for name, x in leaves.items() if is_weight(x)}:
         lora_paths = sorted(list_merged_factors(quantized) & leaves.keys())
-        # An empty `Plan` quantizes nothing, so the LoRA matrices are only tracked.
-        return {name: Parameter(leaves[name], Plan(), name, {}) for name in lora_paths} | quantized
+        # An empty `Plan` quantizes nothing, so the LoRA matrices stay in float.
+        lora_matrices = {name: Parameter(leaves[name], Plan(), name, {}) for name in lora_paths}
+        return lora_matrices | quantized
     params = take_params(variables)
-    if params:  # a method may need none
-        plan.check(params)
+    if params:  # The caller may run a method that needs no parameters.
+        plan.check(params)  # Raises if the policy's rules do not fit them.
     for name, parameter in params.items():
         # A matrix that is too small to quantize may be the shard of a large one.
         plan.note_small(name, parameter)
@@ -86,7 +96,7 @@ def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dic
 
 def replace(variables: Any, arrays: Mapping[str, Any]) -> Any:
     """Returns the variables with some arrays replaced, by path."""
-    return map_leaves(arrays.get, variables)
+    return map_leaves(lambda path, leaf: arrays.get(path, leaf), variables)
 
 
 def as_plain(variables: Any) -> Any:
@@ -101,6 +111,7 @@ def map_leaves(change: Callable[[str, Any], Any], variables: Any) -> Any:
     """Applies ``change(path, leaf)`` to all arrays and quantized weights."""
 
     def visit(keys: Any, leaf: Any) -> Any:
+        # A box such as `nn.Partitioned` holds its array in `value`; paths omit that last key.
         is_boxed = keys[-1:] == (jax.tree_util.GetAttrKey("value"),)
         return change(join(keys[:-1] if is_boxed else keys), leaf)
 
@@ -110,7 +121,7 @@ def map_leaves(change: Callable[[str, Any], Any], variables: Any) -> Any:
 def _name_leaves(variables: Any) -> dict[str, Any]:
     """Returns all arrays and quantized weights of the variables, by path."""
     leaves: dict[str, Any] = {}
-    map_leaves(leaves.setdefault, variables)
+    map_leaves(lambda path, leaf: leaves.setdefault(path, leaf), variables)
     return leaves
 
 

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 
 class Method(NamedTuple):
-    """A method of a float class.
+    """A reference to a method as the user wrote it: the float class `kind`, and the method's name.
 
-    The module's own class does not tell which: it may be a subclass of the quantized one.
+    The class is stored because ``type(module)`` is the quantized subclass, or a subclass of that.
     """
 
     kind: type
@@ -37,30 +37,39 @@ FOLLOWS_NAMED_POLICY = "_follows_named_policy"  # an attribute of the subclasses
 
 
 def subclass(origin: tuple[Any, ...], namespace: Mapping[str, Any], **options: Any) -> type:
-    """Returns a subclass of a user's class.
+    """Creates a subclass of a user's class, with the same name, module and docstring.
+
+    Pickle cannot find such a class by its name, so it repeats the call that created it.
 
     Args:
-        origin: the cached function that makes it, and its arguments, first the user's class.
-        namespace: the body of the class statement.
-        **options: its keywords.
+        origin: that call, as ``(factory, user_class, *other_arguments)``. The factory is cached,
+            so that repeating the call returns the same subclass.
+        namespace: the subclass's methods and attributes.
+        **options: the keywords of a class statement, which ``__init_subclass__`` receives.
     """
-    kind = origin[1]
+    _factory, kind, *_ = origin
     names = {name: getattr(kind, name) for name in ("__module__", "__qualname__", "__doc__")}
-    # The subclass keeps `origin`: pickling repeats that call, and `float_class` reads the class.
     body = {**names, _ORIGIN: origin, **namespace}
-    return _make_metaclass(type(kind))(kind.__name__, (kind,), body, **options)
+    metaclass = _make_metaclass(type(kind))
+    return metaclass(kind.__name__, (kind,), body, **options)
 
 
 def float_class(module: Any) -> type:
     """Returns the class that a module has without quantization."""
+    # `vars` skips inherited attributes, so only a class that `subclass` created has an origin.
     origin = vars(type(module)).get(_ORIGIN)
-    return origin[1] if origin else type(module)
+    if not origin:
+        return type(module)
+    _factory, kind, *_ = origin
+    return kind
 
 
 def intercept(kind: type, base: type, run: Runner) -> dict[str, Any]:
-    """Returns methods that override those of a class, and go through `run`.
+    """Returns, by name, overrides of the methods of `kind` that forward each call to `run`.
 
-    Those of `base`, the library's class of all modules, are left out, as are operators.
+    They cover ``__call__`` and the user's own methods, such as ``encode``. They leave out other
+    dunder methods, static methods, dataclass fields, and the names that the framework's class
+    `base` defines, such as ``nnx.Module``.
     """
     methods = {}
     for name in dir(kind):
@@ -88,6 +97,12 @@ def _wrap(method: Method, run: Runner) -> Callable[..., Any]:
 @functools.cache
 def _make_metaclass(base: type) -> type:
     """Returns a metaclass whose classes are pickled as the call that made them, not by name."""
+
+    def reduce_class(kind: type) -> tuple[Any, tuple[Any, ...]]:
+        factory, *arguments = vars(kind)[_ORIGIN]  # stored by `subclass`
+        return factory, tuple(arguments)
+
+    # `copyreg` registers by the type of the pickled object, which for a class is its metaclass.
     metaclass = type(base.__name__, (base,), {})
-    copyreg.pickle(metaclass, lambda kind: (vars(kind)[_ORIGIN][0], vars(kind)[_ORIGIN][1:]))
+    copyreg.pickle(metaclass, reduce_class)
     return metaclass

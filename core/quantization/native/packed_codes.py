@@ -52,14 +52,19 @@ class PackedCodes:
 
     @classmethod
     def of(cls, codes: Any, bits: int, steps: Any = None) -> "PackedCodes":
-        """Packs integers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``."""
+        """Packs integers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``.
+
+        Codes of fewer than 4 bits take 4. At that width, codes [64, 40] need two blocks of 32
+        outputs: they become lines [2, 16, 64], and their steps [2, 40] become [2, 2, 32].
+        """
         bits = 4 if bits <= 4 else 8
         if steps is not None:
-            # Pad the outputs to whole blocks of 32 (2 * WIDE), and move the blocks before the
-            # groups.
-            padding = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
+            block_width = 2 * WIDE
+            missing_outputs = -steps.shape[-1] % block_width
+            padding = [(0, 0)] * (steps.ndim - 1) + [(0, missing_outputs)]
             steps = jnp.pad(jnp.asarray(steps, jnp.int8), padding)
-            steps = steps.reshape(*steps.shape[:-1], -1, 2 * WIDE).swapaxes(-2, -3)
+            steps = steps.reshape(*steps.shape[:-1], -1, block_width)  # [..., groups, blocks, 32]
+            steps = steps.swapaxes(-2, -3)
         if isinstance(codes, np.ndarray):  # needs no compiling
             return cls(jnp.asarray(library.pack_lines(codes, bits, np)), codes.shape, bits, steps)
         return cls(_lines(codes, bits, jnp), codes.shape, bits, steps)
@@ -70,14 +75,18 @@ class PackedCodes:
         return len(self.shape)
 
     def __getitem__(self, index: Any) -> Any:
-        """Indexes the first axis: a stack gives a packed matrix, and a matrix unpacked rows."""
+        """Indexes the first axis: a stack gives a packed matrix, and a matrix unpacked rows.
+
+        Rows are int8 ``[*index.shape, out]``, as for an embedding lookup, and the rest of the
+        matrix stays packed. Row 6, for example, is the third input of line 1, in every block.
+        """
         if self.ndim > 2:
             return jax.tree.map(lambda stack: stack[index], replace(self, shape=self.shape[1:]))
-        # A line of 64 bytes holds four consecutive inputs for each of 16 outputs.
         lines = jnp.moveaxis(self.lines, 1, 0)[index // 4]  # [..., blocks, 64]
-        lines = lines.reshape(*lines.shape[:-1], WIDE, 4)
+        lines = lines.reshape(*lines.shape[:-1], WIDE, 4)  # [..., blocks, 16 outputs, 4 inputs]
         input_in_line = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
-        codes = self._unpack_bytes(jnp.take_along_axis(lines, input_in_line, axis=-1)[..., 0])
+        row_bytes = jnp.take_along_axis(lines, input_in_line, axis=-1)[..., 0]
+        codes = self._unpack_bytes(row_bytes)  # [..., blocks, outputs of a block]
         if self.steps is not None:
             codes *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
         return codes.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
@@ -102,50 +111,61 @@ class PackedCodes:
     def astype(self, dtype: DTypeLike) -> jax.Array:
         """Unpacks the values to an array ``[..., in, out]`` of `dtype`, times their steps."""
         *leading, inputs, outputs = self.shape
-        # As words of four inputs, which XLA moves several times as fast as bytes.
+        # Read the four inputs of an output as one uint32, which XLA moves faster than bytes.
         by_four_inputs = self.lines.reshape(-1, *self.lines.shape[-3:-1], WIDE, 4)
-        words = jax.lax.bitcast_convert_type(by_four_inputs, jnp.uint32).swapaxes(1, 2)
-        # The bit offset of each value in its word: 8 per input, and 4 more for the high nibble.
-        shifts = 8 * np.arange(4)[:, None, None, None] + np.arange(0, 8, self.bits)[:, None]
-        fields = words[:, :, None, :, None] >> shifts.astype(np.uint32)[None, None]
-        # Values are stored unsigned, with an offset of half their range.
-        codes = (fields & 2**self.bits - 1).astype(jnp.int32) - 2 ** (self.bits - 1)
+        words = jax.lax.bitcast_convert_type(by_four_inputs, jnp.uint32)
+        words = words.swapaxes(1, 2)  # [matrices, lines, blocks, 16]
+
+        # Where each value starts in its word: input 2 of the high half starts at bit 16 + 4.
+        input_shifts = 8 * np.arange(4).reshape(1, 1, 4, 1, 1, 1)
+        half_shifts = np.arange(0, 8, self.bits).reshape(1, 1, 1, 1, -1, 1)  # 0, and 4 at 4 bits
+        shifts = (input_shifts + half_shifts).astype(np.uint32)
+        # [matrices, lines, 4 inputs, blocks, halves, 16], which is the order of [..., in, out].
+        unsigned = (words[:, :, None, :, None] >> shifts) & (2**self.bits - 1)
+        # Values are stored with an offset of half their range.
+        codes = unsigned.astype(jnp.int32) - 2 ** (self.bits - 1)
+
         if self.steps is not None:
             steps = self.steps.reshape(-1, *self.steps.shape[-3:]).swapaxes(1, 2)
-            codes = codes.reshape(*steps.shape[:2], GROUP, *steps.shape[2:]) * steps[:, :, None]
+            matrices, groups, blocks, block_width = steps.shape
+            codes = codes.reshape(matrices, groups, GROUP, blocks, block_width) * steps[:, :, None]
         codes = codes.astype(dtype).reshape(*leading, 4 * self.lines.shape[-2], -1)
         return codes[..., :inputs, :outputs]
 
     def unpack_in_order(self) -> jax.Array:
-        """The int8 codes in the order of their bytes, with all padding.
+        """Unpacks to int8, times the steps, without transposing and without removing the padding.
 
-        The axes are ``[matrices, blocks, groups, lines, halves, 16 outputs, 4 inputs]``. Without
-        steps there is one group, and with 8 bits one half.
+        The axes are ``[matrices, blocks, groups, lines, halves, 16 outputs, 4 inputs]``, where
+        `lines` counts those of one group. Without steps there is one group, and with 8 bits one
+        half. A 4-bit matrix [64, 32] with steps gives [1, 1, 2, 8, 2, 16, 4].
         """
         blocks, lines, _ = self.lines.shape[-3:]
         groups = 1 if self.steps is None else self.steps.shape[-2]
         packed = self.lines.reshape(-1, blocks, groups, lines // groups, 1, WIDE, 4)
+        # Shifts of 0 and 4 extract the two nibbles of each byte; at 8 bits there is only the 0.
         shifts = np.arange(0, 8, self.bits, dtype=np.uint8).reshape(1, 1, 1, 1, -1, 1, 1)
-        # At 4 bits, the halves are the nibbles of a byte. Values are stored with an offset of half
-        # their range.
-        fields = (packed >> shifts) & (2**self.bits - 1)
-        codes = (fields.astype(jnp.int16) - 2 ** (self.bits - 1)).astype(jnp.int8)
+        unsigned = (packed >> shifts) & (2**self.bits - 1)
+        # Values are stored with an offset of half their range.
+        codes = (unsigned.astype(jnp.int16) - 2 ** (self.bits - 1)).astype(jnp.int8)
         if self.steps is None:
             return codes
         return codes * self.steps.reshape(-1, blocks, groups, 1, 2, WIDE, 1)
 
     def unpack_for_product(self, x: jax.Array) -> jax.Array:
-        """The int8 codes, unpacked in the way that suits their product with `x` ``[..., in]``.
+        """Unpacks to int8 ``[..., in, out]``, by the faster method for a matmul with `x`.
 
-        On a GPU, the words of `astype` take a second pass over the matrix, unless `x` is one row.
+        `astype` and `unpack` give the same values. On a GPU, `astype` costs a second pass over the
+        matrix, unless `x` ``[..., in]`` is a single row.
         """
-        return self.astype(jnp.int8) if x.size == self.shape[-2] else self.unpack()
+        is_single_row = x.size == self.shape[-2]
+        return self.astype(jnp.int8) if is_single_row else self.unpack()
 
     def unpack(self) -> jax.Array:
-        """The int8 codes, for products with several rows."""
+        """Unpacks to int8 ``[..., in, out]``, in the way that suits a matmul of several rows."""
         *leading, inputs, outputs = self.shape
 
         def by_bytes() -> jax.Array:
+            # To [matrices, groups, lines, 4 inputs, blocks, halves, 16 outputs].
             inputs_first = self.unpack_in_order().transpose(0, 2, 3, 6, 1, 4, 5)
             padded = inputs_first.reshape(*leading, 4 * self.lines.shape[-2], -1)
             return padded[..., :inputs, :outputs]
@@ -159,11 +179,14 @@ class PackedCodes:
         ignored.
         """
         del longest
-        # The largest magnitudes of the inputs and of an int8 weight.
-        return self.exact_sums(x, 255, 128)
+        return self.exact_sums(x, max_abs_x=255, max_abs_w=128)
 
     def exact_sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
-        """The product of codes with bounds on the magnitudes of both; see `integers.exact_sums`."""
+        """Computes x W for integers `x` ``[..., in]`` exactly, and returns it as float32.
+
+        `max_abs_x` and `max_abs_w` bound the magnitudes of both operands, so that the fallback in
+        XLA can keep its sums from overflowing. A stack multiplies ``x[i]`` by its matrix i.
+        """
         if self.ndim > 2:
             per_matrix = [
                 self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])
@@ -190,11 +213,16 @@ class PackedCodes:
     ) -> jax.Array:
         """Multiplies `x` ``[..., in]`` by one matrix in the native kernel, or else by ``plain(x)``.
 
-        `scale` is the weight's. `kind` says whether the kernel uses `x` as floats, quantizes it, or
-        finds it quantized already. `smoothing` ``[in]`` multiplies the inputs, and `rotation` is
-        the block size of the Hadamard transform that follows. `stepped_bits` of 2 to 4 quantizes
-        the inputs to that width, with steps. See calls.h. `branches` compute the matmul on other
-        platforms, by their names.
+        Args:
+            x: the inputs.
+            scale: the weight's scales, broadcastable to ``[groups, out]``; None for unscaled sums.
+            kind: `library.FLOAT_INPUTS` uses `x` as it is, `ROUNDED_INPUTS` quantizes it first, and
+                `CODE_INPUTS` means that it holds quantized values already. See calls.h.
+            plain: computes the same result in XLA, wherever the kernel cannot run.
+            smoothing: factors ``[in]`` by which the kernel multiplies the inputs.
+            rotation: the block size of the Hadamard transform that follows the smoothing.
+            stepped_bits: 2 to 4 quantizes the inputs to that width, with a step for each group.
+            **branches: the same matmul for other platforms, by their names, such as ``cuda``.
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
@@ -205,14 +233,10 @@ class PackedCodes:
         # of four. It has no float64, and beyond `MAX_INPUTS` its int32 sums could overflow.
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
         groups_fit = groups == 1 or inputs % (4 * groups) == 0
-        is_single_precision = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
-        if not (
-            calls.register()
-            and groups_fit
-            and is_single_precision
-            and x.size
-            and inputs <= MAX_INPUTS
-        ):
+        has_float64 = x.dtype == jnp.float64 or (scale is not None and scale.dtype == jnp.float64)
+        fits_kernel = groups_fit and not has_float64 and bool(x.size) and inputs <= MAX_INPUTS
+        is_kernel_available = calls.register()
+        if not (is_kernel_available and fits_kernel):
             in_xla = functools.partial(plain, x)
             return jax.lax.platform_dependent(**branches, default=in_xla) if branches else in_xla()
 
@@ -233,25 +257,34 @@ class PackedCodes:
         return native_on_cpu(in_kernel, plain, x, batch_rank=x.ndim - 1, **branches)
 
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
-        """Unpacks selected columns, ``[..., in]``; `matrices` are flat stack indices."""
-        blocks, lines, _ = self.lines.shape[-3:]
-        # The outputs of one block: 16 at 8 bits, and 32 at 4 bits, of which the last 16 are in the
-        # high nibbles. Each line has 4 inputs of these. Values have an offset of half their range.
-        block_width = 8 // self.bits * WIDE
-        block = matrices * blocks + columns // block_width
-        packed = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
-        packed = packed.reshape(*jnp.shape(block), 4 * lines)[..., : self.shape[-2]]
+        """Unpacks ``W[matrices, :, columns]`` to int8 ``[..., in]``; the rest stays packed.
+
+        `matrices` index the flattened stack, and broadcast with `columns`. At 4 bits, column 50 is
+        output 18 of block 1, and so lies in the high nibbles of that block's output 2.
+        """
+        num_blocks, num_lines, _ = self.lines.shape[-3:]
+        block_width = 8 // self.bits * WIDE  # 16 outputs at 8 bits, and 32 at 4 bits
+        block = matrices * num_blocks + columns // block_width  # counted through all matrices
+        by_block = self.lines.reshape(-1, num_lines, WIDE, 4)
+        packed = by_block[block, :, columns % WIDE]  # [..., lines, 4 inputs]
+        packed = packed.reshape(*jnp.shape(block), 4 * num_lines)[..., : self.shape[-2]]
         if self.bits == 8:
             return self._unpack_bytes(packed)
+
         is_high = jnp.broadcast_to(columns % block_width >= WIDE, jnp.shape(block))[..., None]
-        codes = jnp.where(is_high, packed >> 4, packed & 15).astype(jnp.int8) - 8
+        nibbles = jnp.where(is_high, packed >> 4, packed & 15)
+        codes = nibbles.astype(jnp.int8) - 8  # They are stored with an offset of 8.
         if self.steps is None:
             return codes
-        steps = self.steps.reshape(-1, *self.steps.shape[-2:])[block, :, columns % block_width]
+        steps_by_block = self.steps.reshape(-1, *self.steps.shape[-2:])
+        steps = steps_by_block[block, :, columns % block_width]  # [..., groups]
         return codes * jnp.repeat(steps, GROUP, axis=-1)
 
     def _unpack_bytes(self, lines: jax.Array) -> jax.Array:
-        """Unpacks bytes ``[..., blocks, 16]`` to codes ``[..., blocks, outputs of a block]``."""
+        """Unpacks bytes ``[..., blocks, 16]`` to codes ``[..., blocks, outputs of a block]``.
+
+        Codes are stored unsigned, with an offset of 128 at 8 bits, and of 8 at 4 bits.
+        """
         if self.bits == 8:
             return (lines.astype(jnp.int16) - 128).astype(jnp.int8)
         return jnp.concatenate([lines & 15, lines >> 4], axis=-1).astype(jnp.int8) - 8
@@ -288,7 +321,11 @@ _lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
 def _call(
     outputs: int, bits: int, kind: int, rotation: int, stepped_bits: int
 ) -> Callable[..., jax.Array]:
-    """Returns the FFI matmul ``(x [rows, in], weight arrays) -> x W``, with a `vmap` rule."""
+    """Returns the FFI matmul ``(x [rows, in], weight) -> [rows, outputs]``, with a `vmap` rule.
+
+    `weight` is the tuple of lines, steps, scales and smoothing factors. The other arguments are
+    static options of the kernel; see `PackedCodes.project`.
+    """
     options = {"bits": bits, "kind": kind, "rotation": rotation, "stepped_bits": stepped_bits}
 
     @jax.custom_batching.custom_vmap
@@ -300,7 +337,8 @@ def _call(
     @multiply.def_vmap
     def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):
         """The `vmap` rule: returns the result, and True since its first axis is mapped."""
-        if not any(batched[1]):  # one weight for all: the mapped axis is just more rows
+        _, is_weight_batched = batched  # a flag for each array of `weight`
+        if not any(is_weight_batched):  # one weight for all: the mapped axis is just more rows
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
 

@@ -46,16 +46,19 @@ def check_were_kept(
 
     def has_used_batch_statistics(norm: marks.Norm) -> bool:
         """Whether training ran this layer on batch statistics, not on its running ones."""
-        # Known if a call of the quantized module was seen. Otherwise, guess from the trained bias.
-        if norm.is_updated is not None:
+        if norm.is_updated is not None:  # recorded by a call of the quantized module
             return norm.is_updated
-        # The bias of an unused layer stays constant, even with weight decay.
+        # Otherwise, infer it. A bias whose entries are all equal has not been trained, even with
+        # weight decay, so the layer was not used.
         bias = params.get(marks.extend(norm.path, "bias"))
         if bias is None or bias.min() == bias.max():
             return False
-        # A call can override the layer's mode, and then reads statistics shaped like the bias.
-        # `list_read_shapes` has the shapes of the non-parameter arrays that the model reads.
-        return rounding is None or bias.shape not in rounding.list_read_shapes()
+        if rounding is None:
+            return True
+        # A call can switch a layer in training mode to its running statistics. The traced model
+        # then reads an array that is no parameter, and has the shape of the bias.
+        reads_running_statistics = bias.shape in rounding.list_read_shapes()
+        return not reads_running_statistics
 
     lost = [
         norm.path
@@ -82,9 +85,13 @@ def log_extra_axis(params: Any) -> None:
     for name, _ in _list_statistics(arrays):
         # Linen has "batch_stats/layer/mean" and "params/layer/scale"; NNX has neither prefix.
         layer = name.removeprefix("batch_stats/").removesuffix("mean")
-        siblings = (f"{root}{layer}{x}" for root in ("params/", "") for x in ("scale", "bias"))
+        parameter_shapes = [
+            shapes.get(f"{prefix}{layer}{parameter}")
+            for prefix in ("params/", "")
+            for parameter in ("scale", "bias")
+        ]
         shape = shapes[name]
-        if len(shape) > 1 and shape[1:] in map(shapes.get, siblings):
+        if len(shape) > 1 and shape[1:] in parameter_shapes:
             user_warnings.log(
                 f"{name} has the shape {shape}, but its layer's parameters have {shape[1:]}. If "
                 "the leading axis indexes replicas, average them with `gossamer.average`, and call "

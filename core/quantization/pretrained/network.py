@@ -98,7 +98,10 @@ class PretrainedNetwork:
 
     @property
     def module(self) -> Any:
-        """A new module of the model's class: with these weights, or, in linen, to apply to them."""
+        """A new module of the model's class that runs the packed weights.
+
+        An NNX or Equinox module contains them. A Linen module takes them in ``apply(params, ...)``.
+        """
         if (linen_module := find_linen(self.function)) is not None:
             return quantize(linen_module)  # packed weights carry their own quantizers
         if not isinstance(self.function, ModuleFunction):
@@ -131,7 +134,8 @@ class PretrainedNetwork:
         If the weights are sharded across processes, all must call it. Each writes the full file.
         """
         report = dataclasses.asdict(self.report)
-        del report["float_convolutions"]  # the weights tell them, and older releases refuse the key
+        # Loading derives this field from the weights, and older releases would reject it.
+        del report["float_convolutions"]
         # Plain dictionaries, so that loading needs no template.
         is_linen = find_linen(self.function) is not None
         params = linen_variables.as_plain(self.params) if is_linen else self.params
@@ -141,7 +145,10 @@ class PretrainedNetwork:
         network_file.write(path, params, {}, notes)
 
     def save_onnx(self, path: str | os.PathLike[str], original: str | os.PathLike[str]) -> None:
-        """Atomically writes the codes of a network of `from_onnx(original)` for ONNX Runtime."""
+        """Atomically writes an ONNX model with these quantized weights, for ONNX Runtime.
+
+        `original` is the float ONNX file from which `from_onnx` read this network.
+        """
         from ..files import onnx_file  # which needs the reader of graphs
 
         onnx_file.write(Path(path), Path(original), self.params)
@@ -174,9 +181,10 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
     """
     if isinstance(function, QuantizedNetwork):  # which would quantize packed weights again
         function = find_function(function).function
-    is_linen = find_linen(function) is not None
+    linen_module = find_linen(function)
+    is_linen = linen_module is not None
     # A module from `quantize` records how it is quantized in the attribute `marks.MARK`.
-    is_float_linen = is_linen and getattr(find_linen(function), marks.MARK, None) is None
+    is_float_linen = is_linen and getattr(linen_module, marks.MARK, None) is None
     is_module = is_linen or isinstance(function, ModuleFunction)
     function = as_function(function) if is_linen else function
 
@@ -196,33 +204,42 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
                 "computes in float. Pass `pack_model(model, variables).params`, or call the model "
                 "that `quantize` returned."
             )
-        # Only the full jaxpr shows merged LoRA adapters, and which axes of a weight are inputs,
-        # which the oldest file format does not record.
-        needs_jaxpr = any(
-            x.adapter or not x.layout for x in quantized_weights.values() if is_stored(x)
-        )
-        can_run_eagerly = bool(quantized_weights) and not needs_jaxpr and eager.is_eager()
-        # Outside `jit`, a module normally runs operation by operation, in `run_call` below.
-        # Everything else is traced, and falls back to that only if its Python code needs the values
-        # of arrays.
-        if not (is_module and can_run_eagerly and native_attention):
+        can_run_eagerly = _can_run_eagerly(quantized_weights)
+        # Outside `jit`, a module runs operation by operation, unless `native_attention` is off.
+        # Everything else is traced, and runs that way only if its Python code reads array values.
+        prefers_eager = is_module and can_run_eagerly and native_attention
+        if not prefers_eager:
             try:
                 traced = Traced(function, params, inputs, keywords)
             except NEEDS_VALUES:
                 if not can_run_eagerly:
                     raise
             else:
+                # Packed weights carry their clipping thresholds, so none are passed.
                 return traced.apply({}, native_attention=native_attention)
 
-        def run(_: Any, arrays: Mapping[str, Any]) -> Any:
+        def call_function(_: Any, stand_ins: Mapping[str, Any]) -> Any:
+            """Calls `function` with the arrays that `run_call` supplies for the weights."""
             substituted = jax.tree.map_with_path(
-                lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
+                lambda path, leaf: stand_ins.get(join(path), leaf), params, is_leaf=is_weight
             )
             return function(substituted, *inputs, **keywords)
 
-        return run_call(quantized_weights, (inputs, keywords), run)
+        return run_call(quantized_weights, (inputs, keywords), call_function)
 
     return apply
+
+
+def _can_run_eagerly(quantized_weights: Mapping[str, Any]) -> bool:
+    """Whether a call with these weights can run operation by operation, without a jaxpr."""
+    # Only the full jaxpr shows where merged LoRA adapters are used. It also shows which axes of a
+    # weight are inputs, for which a weight from the oldest file format has no `layout`.
+    needs_jaxpr = any(
+        weight.adapter or not weight.layout
+        for weight in quantized_weights.values()
+        if is_stored(weight)
+    )
+    return bool(quantized_weights) and not needs_jaxpr and eager.is_eager()
 
 
 def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -233,7 +250,14 @@ def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
 def load_pretrained(
     path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
 ) -> PretrainedNetwork:
-    """Loads any file of quantized weights for its function or module; see `standalone.model`."""
+    """Loads a file of packed weights, and pairs them with the model that they belong to.
+
+    Args:
+        path: a file that `PretrainedNetwork.save` or `network_file.save` wrote.
+        apply: the model, as a module or as a function ``(params, *inputs)``.
+        like: the parameters or their shapes, as a template for the pytree structure; not needed for
+            plain dicts, lists and tuples. For a stateful Equinox module, its ``State``.
+    """
     if isinstance(apply, type):
         name = apply.__name__
         raise TypeError(f"`apply` must be an instance, got the class {name}. Pass `{name}(...)`.")
@@ -245,7 +269,7 @@ def load_pretrained(
         function, params, notes = _module_file.read(path, function.with_state(like))
     else:
         params, notes = network_file.read(path, like)
-    # An optimizer sees only this collection, so `straight_through` saves it without its name.
+    # A model trained with `straight_through` may be saved without Linen's outer key "params".
     if find_linen(function) is not None and isinstance(params, Mapping) and "params" not in params:
         params = {"params": params}
     # A file that `network_file.save` wrote has no report, so count the sizes anew.

@@ -96,11 +96,9 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
     policies = named_policies.list_policies(module)
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> tuple[Any, Any, Any]:
+        name = _read_name(header)
         # The policy of the user's module has the classes of any custom quantizers.
-        name, module_policy = (
-            _read_name(header),
-            getattr(module, "policy", None) if policies else None,
-        )
+        module_policy = getattr(module, "policy", None) if policies else None
         policy = policy_description.read_policy(header, name, variables, policies, module_policy)
         return name, policy, variables
 
@@ -150,8 +148,10 @@ def _check_is_one_finite_model(variables: Any) -> None:
 
 
 def _make_report(params: Any) -> Report:
-    """Counts the bits and bytes of weights as the file stores them."""
+    """Counts the bits and bytes of weights as the file stores them; no divergence is measured."""
     sizes = model_size.compression_report({"params": params})
     bits = {tensor.path: tensor.bits for tensor in sizes.tensors if len(tensor.shape) > 1}
-    mean_bits = 32 / sizes.ratio
-    return Report(bits, mean_bits, sizes.packed_bytes, sizes.float_bytes, math.nan, logits=True)
+    mean_bits = 32 / sizes.ratio  # The compression ratio is relative to float32.
+    return Report(
+        bits, mean_bits, sizes.packed_bytes, sizes.float_bytes, divergence=math.nan, logits=True
+    )

@@ -67,11 +67,11 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
     edition = find_edition(release)
     # An NNX or Equinox module holds its own arrays: convert these, and bind them to a copy.
     if isinstance(function := as_function(params), ModuleFunction):
-        if any(
-            isinstance(x, plan.Parameter) for x in function.library.find_weights(params).values()
-        ):
-            return params  # it is in training already
-        return function.bind(trainable(function.library.take_arrays(params), release=release))
+        module_weights = function.library.find_weights(params).values()
+        if any(isinstance(weight, plan.Parameter) for weight in module_weights):
+            return params  # A module from `quantize` has trainable float weights already.
+        arrays = function.library.take_arrays(params)
+        return function.bind(trainable(arrays, release=release))
     if not has_weights(params):
         raise ValueError(
             "`params` contains no quantized weights. Pass `trainable` the `.params` of a network "
@@ -89,7 +89,7 @@ def trainable(params: Any, *, release: str | None = None) -> Any:
         """Converts a packed weight to a `Trainable`; returns any other leaf unchanged."""
         if not is_stored(leaf):
             return leaf
-        # Files of release 0.5.0 do not name their rules.
+        # A file of release 0.5.0 does not record its edition, so `release` supplies it.
         is_older_release = edition < CURRENT_EDITION.in_files
         stored = dataclasses.replace(leaf, edition=edition) if is_older_release else leaf
         return of_stored(stored, join(path))
@@ -156,7 +156,9 @@ def pack_model(
     is_network = isinstance(model, PretrainedNetwork)
     # How a `straight_through` optimizer quantizes each parameter; None for any other `model`.
     qat_record = qat_transform.find_rounding(model)
-    if (module is not None and qat_record is None) or (module is None and variables is not None):
+    has_stray_module = module is not None and qat_record is None
+    has_stray_variables = variables is not None and module is None
+    if has_stray_module or has_stray_variables:
         raise ValueError(
             "`module=` is valid only when `model` is a `straight_through` optimizer, and "
             "`variables=` is valid only together with `module=`. For other models, pass the "
@@ -168,17 +170,7 @@ def pack_model(
     has_packed_params = is_network or has_weights(params)
     function, params = _collect_trained_weights(model, params, clips)
     _check_has_quantized_weights(params)
-
-    def pack(path: Any, leaf: Any) -> Any:
-        """Converts a quantized weight to its packed form, and a Python number to an array."""
-        if isinstance(leaf, int | float):
-            return jnp.asarray(leaf)
-        if not is_trainable(leaf):
-            return as_stored(leaf)
-        _check_is_finite(leaf, join(path))
-        return weights.for_inference(leaf.round(), join(path))
-
-    params = jax.tree.map_with_path(pack, params, is_leaf=is_weight)
+    params = jax.tree.map_with_path(_pack_leaf, params, is_leaf=is_weight)
     params = _restore_dtypes(model, params)
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
@@ -275,12 +267,30 @@ def quantized_weights(model: Any, params: Any = None) -> Any:
     return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
 
 
+def _pack_leaf(path: Any, leaf: Any) -> Any:
+    """Converts a quantized weight to its packed form, and a Python number to an array."""
+    if isinstance(leaf, int | float):
+        return jnp.asarray(leaf)
+    if not is_trainable(leaf):
+        return as_stored(leaf)  # Plain arrays pass through.
+    _check_is_finite(leaf, join(path))
+    return weights.for_inference(leaf.round(), join(path))
+
+
 def _pack_if_named_policy(model: Any, params: Any, clips: Clips | None) -> PretrainedNetwork | None:
-    """Packs a model that follows one of its named policies; returns None for any other model."""
+    """Packs a model whose own layers apply its policy, such as a speech model with "int4_bac".
+
+    `model` is the quantized module, or a packed one, whose `params` are then the default. Returns
+    None for any other model, and if `clips` are passed, which `attach_roundings` then rejects.
+    """
     if isinstance(model, packed_layers.PackedLayers):
-        model, params = model.module, model.params if params is None else params
+        if params is None:
+            params = model.params
+        model = model.module
     module = named_policies.find_quantized(model)
-    return None if module is None or clips else packed_layers.pack(module, params or {})
+    if module is None or clips:
+        return None
+    return packed_layers.pack(module, params or {})
 
 
 def _check_is_finite(weight: Any, name: str) -> None:
@@ -308,10 +318,14 @@ def _check_has_quantized_weights(params: Any) -> None:
 
 
 def _check_is_one_replica(params: Any) -> None:
-    """Raises if results of `trainable` have a replica axis; their plan checks other weights."""
+    """Raises if weights from `trainable` have gained a leading axis, as replicas in training do.
+
+    Weights from `quantize` need no such check here, since their plan knows their shapes.
+    """
     for weight in filter(is_trainable, jax.tree.leaves(params, is_trainable)):
-        # `trainable` gives each weight a `Grid` and flat gains, so a second axis was added later.
-        if isinstance(weight.rounding, Grid) and weight.weight_clips["scale"].ndim > 1:
+        is_from_trainable = isinstance(weight.rounding, Grid)
+        # `trainable` stores the gains as a vector, under "scale".
+        if is_from_trainable and weight.weight_clips["scale"].ndim > 1:
             raise ValueError(
                 "`params` has a leading axis that the result of `trainable` did not have. If it "
                 "indexes replicas, average them with `gossamer.average`."
@@ -344,9 +358,18 @@ def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any,
     if (qat_record := qat_transform.find_rounding(model)) is not None:
         return qat_record.function, qat_record.read_state(params)
     function = as_function(model)
-    # A Linen module or a plain function. What remains after it is an NNX or Equinox module.
-    if not isinstance(function, ModuleFunction):
-        return function, frameworks.attach_roundings(model, params)
+    if isinstance(function, ModuleFunction):
+        return _attach_to_module(function, params)
+    # A Linen module, or a plain function.
+    return function, frameworks.attach_roundings(model, params)
+
+
+def _attach_to_module(function: ModuleFunction, params: Any) -> tuple[ModuleFunction, Any]:
+    """Returns an NNX or Equinox module as a function, and its arrays with `Trainable` weights.
+
+    The module holds its own weights, so `params` is normally None, or an Equinox state. If `params`
+    has quantized weights already, it is returned in place of the module's arrays.
+    """
     if has_weights(params):
         return function, params
     if equinox_modules.is_state(params):
