@@ -125,7 +125,8 @@ def join_words(
 def of_words(words: Sequence[Word], score: float) -> Transcript:
     """A transcript in which each character has the start of its word as its time."""
     labels = [(character, word.start) for word in words for character in f" {word.text}"]
-    return Transcript(join_texts(word.text for word in words), labels[1:], score)
+    labels = labels[1:]  # a space precedes each word but the first
+    return Transcript(join_texts(word.text for word in words), labels, score)
 
 
 def is_unspaced(character: str) -> bool:
@@ -134,12 +135,13 @@ def is_unspaced(character: str) -> bool:
 
 
 def join_texts(words: Iterable[str]) -> str:
-    """Words with spaces between them, where their script has any."""
-    return re.sub(f"(?<={_UNSPACED.pattern}) (?={_UNSPACED.pattern})", "", " ".join(words))
+    """Joins words by spaces, except between characters of scripts without any, such as Chinese."""
+    space_within_unspaced_script = f"(?<={_UNSPACED.pattern}) (?={_UNSPACED.pattern})"
+    return re.sub(space_within_unspaced_script, "", " ".join(words))
 
 
 def _find_words(labels: Sequence[tuple[str, float]]) -> Iterator[slice]:
-    """The slice of `labels` for each word."""
+    """Yields the slice of `labels` for each word: 0:2 and 3:4 for the characters of "hi a"."""
     runs = itertools.groupby(range(len(labels)), lambda index: labels[index][0].isspace())
     for is_space, run in runs:
         if not is_space:

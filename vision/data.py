@@ -136,28 +136,39 @@ class ImageData:
         was chosen automatically, and with other rules or held-out images than the run's: from the
         splits of a prepared set (`chosen_from`), or by sampling a folder (`draw`).
         """
-        draw, rules, held_out = self.test.draw, options.image_rules, options.held_out
         if self.test.chosen_from is not None:
             path, used_rules = self.test.chosen_from
-            if used_rules != rules:
-                resplit = _open_prepared(self.name, path, rules)
+            if used_rules != options.image_rules:
+                resplit = _open_prepared(self.name, path, options.image_rules)
                 return replace(self, train=resplit.train, test=resplit.test)
-        if draw is None or (draw.rules, draw.held_out) == (rules, held_out):
+        draw = self.test.draw
+        if draw is None or (draw.rules, draw.held_out) == (options.image_rules, options.held_out):
             return self
+        return self._redraw_test_set(draw, options)
+
+    def _redraw_test_set(self, draw: Draw, options: DataConfig) -> "ImageData":
+        """Opens a folder without a test set again, holding out the images that a run held out.
+
+        `draw` records how the present test images were sampled from that folder, and `options` is
+        the run's data configuration.
+        """
         try:
             with warnings.catch_warnings(action="ignore"):  # The first opening has warned.
                 resplit = folder(
                     draw.path,
                     data_dir=draw.data_dir,
                     on_error=draw.on_error,
-                    rules=rules,
-                    held_out=held_out,
+                    rules=options.image_rules,
+                    held_out=options.held_out,
                 )
-        except ValueError:  # It is not that run's folder.
+        except ValueError:  # The run was trained on another folder, so its split does not apply.
             return self
-        if resplit.test.paths == draw.files:  # Whatever the caller has changed in the splits stays.
+        if resplit.test.paths == draw.files:
+            # The same images are held out. Keep the splits, which the caller may have edited, and
+            # update only the record.
             return replace(self, test=replace(self.test, draw=resplit.test.draw))
-        return replace(resplit, scale=self.scale).with_rules(rules, options.pixel_bits)
+        resplit = replace(resplit, scale=self.scale)
+        return resplit.with_rules(options.image_rules, options.pixel_bits)
 
 
 def open_data(
@@ -339,8 +350,10 @@ def _gather(
     name: str, opened: records.Opened, scale: Scale, rows: Sequence[folders.Row] = ()
 ) -> ImageData:
     """Builds `ImageData` from each split's reader and labels, and a folder's file paths, if any."""
-    train, test = (
-        Images(*opened.splits[split], [row.path for row in rows if row.split == split])
-        for split in ("train", "test")
-    )
-    return ImageData(name, train, test, opened.class_names, scale)
+
+    def make_split(split: str) -> Images:
+        read, labels = opened.splits[split]
+        paths = [row.path for row in rows if row.split == split]
+        return Images(read, labels, paths)
+
+    return ImageData(name, make_split("train"), make_split("test"), opened.class_names, scale)

@@ -227,7 +227,12 @@ def load_trainable(
 
 
 def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
-    """Returns a packed model of any kind, with its labels and data options if it has them."""
+    """Finds out whether `model` is a hybrid, a language model or a transducer, and reads it.
+
+    Returns:
+        An object with the Flax `model` and its `params`; the vocabulary, which a hybrid lacks; and
+        the configuration of the training audio, which a language model lacks.
+    """
     # Only the file of a user's own module has such a description.
     if (description := packed_module.read_description(model)) is not None:
         name = f"{description.class_name:.80}"

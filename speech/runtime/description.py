@@ -43,7 +43,8 @@ def front_end(data: DataConfig) -> FrontEnd:
     # Filters over time for the features themselves, their deltas and their second deltas, centered
     # and padded to one length: [3, 2 REACH + 1].
     time_filters = np.ones(1), delta_filter, np.convolve(delta_filter, delta_filter)
-    time_taps = np.stack([np.pad(x, filter_bank.REACH - len(x) // 2) for x in time_filters])
+    centered = [np.pad(taps, filter_bank.REACH - len(taps) // 2) for taps in time_filters]
+    time_taps = np.stack(centered)
     return FrontEnd(
         analysis=spectrum_matrix.astype(np.float32),
         filters=mel_filters.astype(np.float32),

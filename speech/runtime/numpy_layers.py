@@ -136,7 +136,11 @@ class Layers:
         return self._sites[name]
 
     def _read_site(self, name: str) -> Site | None:
-        """Builds the activation quantizer `name` as `core.quantization.quantizers` defines it."""
+        """Builds the quantizer of the activation `name`, or returns None if that stays float.
+
+        Every kind of quantizer becomes a scale, a lowest and a highest integer. A symmetric 4-bit
+        one with the clipping threshold 3.5 has the scale 0.5, and the integers from -7 to 7.
+        """
         if (fields := self._activations.get(name)) is None:
             return None
 
@@ -180,7 +184,7 @@ class Layers:
         rounds: bool = False,
         lengths: Sequence[int] | None = None,
     ) -> tuple[Value, State]:
-        """A layer over a sequence, in the directions that it has.
+        """Runs a unidirectional or bidirectional LSTM layer over one or several sequences.
 
         Args:
             name: of the layer.
@@ -190,41 +194,45 @@ class Layers:
             lengths: if `x` holds several sequences, one after the other. Each starts from `state`.
 
         Returns:
-            ``[time, directions size]``, and the last state of the longest sequence.
+            The hidden states ``[time, directions * size]``, and the last state of the longest
+            sequence.
         """
-        bias = self.parameter(f"{name}/bias")
-        directions, size = len(bias), bias.shape[1] // 4  # [directions, 4 gates * size]
+        bias = self.parameter(f"{name}/bias")  # [directions, 4 gates * size]
+        num_directions, size = len(bias), bias.shape[1] // 4
         if state is None:
-            state = State(*np.zeros((2, directions, size), np.float32))
-        x, hidden_quantizer = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
-        quantizers = (
-            []
-            if hidden_quantizer is None
-            else list(map(hidden_quantizer.of_row, range(directions)))
-        )
+            state = State(*np.zeros((2, num_directions, size), np.float32))
+        x = self._round(f"{name}/input", x)
+        hidden_quantizer = self.site(f"{name}/hidden")
+        quantizers = []  # of each direction's hidden state
+        if hidden_quantizer is not None:
+            quantizers = [hidden_quantizer.of_row(row) for row in range(num_directions)]
+
         num_frames = len(x.whole if isinstance(x, Codes) else x)
-        # For each direction, the frames in the order in which the recurrence reads them.
         order = step_order.find(lengths or [num_frames])
-        outputs, states = np.empty((num_frames, directions, size), np.float32), []
-        for direction, frames in enumerate(order.directions[:directions]):
-            projected = self.weight(f"{name}/kernel", direction).multiply(_take(x, frames))
+        outputs = np.empty((num_frames, num_directions, size), np.float32)
+        final_states = []
+        for direction in range(num_directions):
+            # The frames in the order in which this direction reads them, sequences interleaved.
+            reading_order = order.directions[direction]
+            projected = self.weight(f"{name}/kernel", direction).multiply(_take(x, reading_order))
             projected += bias[direction]
             recurrent = self.weight(f"{name}/recurrent", direction)
             quantizer = quantizers[direction] if quantizers else None
             initial = State(*(part[direction : direction + 1] for part in state))
-            hidden_by_step, final = _recur(
-                recurrent, projected, quantizer, initial, order.stretches
-            )
-            outputs[frames, direction] = hidden_by_step
-            states.append(final)
-        last = State(*map(np.concatenate, zip(*states, strict=True)))
-        shape = num_frames, directions * size
+            hidden, final = _recur(recurrent, projected, quantizer, initial, order.stretches)
+            outputs[reading_order, direction] = hidden  # back in the order of `x`
+            final_states.append(final)
+        last_state = State(
+            np.concatenate([final.hidden for final in final_states]),
+            np.concatenate([final.cell for final in final_states]),
+        )
+
+        shape = num_frames, num_directions * size
         # Quantized outputs need a quantizer, and a policy that shares them with the next layer.
-        if not (rounds and quantizers and self._hands_on_codes):
-            return outputs.reshape(shape), last
-        assert hidden_quantizer is not None
-        scales = np.array([each.scale for each in quantizers])
-        return Codes(hidden_quantizer.codes(outputs).reshape(shape), scales), last
+        if rounds and hidden_quantizer is not None and self._hands_on_codes:
+            scales = np.array([quantizer.scale for quantizer in quantizers])
+            return Codes(hidden_quantizer.codes(outputs).reshape(shape), scales), last_state
+        return outputs.reshape(shape), last_state
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """Returns ``step(tokens, state)`` for an LSTM layer whose inputs are token embeddings.
@@ -236,8 +244,9 @@ class Layers:
         kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
         stored = self._variables["params/embedding/embedding"]
         table: Value = self.parameter("embedding/embedding")
-        # Codes of one scale enter the layer as they are.
-        if not (isinstance(stored, Coded) and stored.scale.size == 1):
+        # An embedding that is quantized with a single scale is not quantized a second time.
+        is_quantized_per_tensor = isinstance(stored, Coded) and stored.scale.size == 1
+        if not is_quantized_per_tensor:
             table = self._round(f"{name}/input", table)
         projected = kernel.multiply(table) + bias[0]
         return lambda tokens, state: self._step(name, projected[tokens], state)
@@ -276,22 +285,24 @@ class Layers:
     ) -> tuple[np.ndarray, np.ndarray]:
         """Adds weighted future frames to each frame, as `speech.networks.layers.LookAhead` does.
 
+        With one frame of look-ahead, output t is ``x[t] + w[0] * x[t] + w[1] * x[t + 1]``. So the
+        last frame of a chunk has no output yet, and is buffered for the next call.
+
         Args:
             name: of the layer.
-            x: ``[time, size]``.
-            past: ``[waiting, size]``, buffered frames.
-            padding: zero frames to append.
+            x: ``[time, size]``, the next chunk of frames.
+            past: ``[waiting, size]``, the frames that the previous call buffered.
+            padding: zero frames to append, which stand for the future at the end of a recording.
 
         Returns:
             The output frames, and the new buffer.
         """
         weights = self.parameter(f"{name}/weights")
+        num_future = len(weights) - 1
         x = np.concatenate([past, x])
-        # `weights` has a row for the frame itself and for each future frame. The last frames wait
-        # for a future that has not arrived.
-        waiting = x[len(x) - len(weights) + 1 :]
+        waiting = x[len(x) - num_future :]
         x = np.pad(x, ((0, padding), (0, 0)))
-        num_ready = len(x) - len(weights) + 1
+        num_ready = len(x) - num_future
         outputs = x[:num_ready].copy()
         for offset, weight in enumerate(weights):
             outputs += weight * x[offset : offset + num_ready]
@@ -312,25 +323,32 @@ def _recur(
     first: State,
     stretches: list[step_order.Stretch],
 ) -> tuple[np.ndarray, State]:
-    """Runs one direction of an LSTM on the projected inputs ``[frames, 4 size]``, step by step.
+    """Runs one direction of an LSTM over sequences of different lengths, without padding.
 
-    `z` interleaves all sequences by time: their first frames, then their second ones, and so on.
+    Sequences a and b of 3 and 2 frames come as a0 b0 a1 b1 a2, the longest first. They run as two
+    steps with a batch of 2, and then one step with a batch of 1.
+
+    Args:
+        recurrent: the hidden-to-hidden weight.
+        z: the input projections ``x W + b`` in that order, ``[frames, 4 size]``.
+        site: the quantizer of the hidden state, if any.
+        first: the initial state ``[1, size]`` of every sequence.
+        stretches: for each run of steps with one batch size, its slice of `z` and that size.
 
     Returns:
         Hidden states ``[frames, size]`` in the same order, and the longest sequence's last state.
     """
-    # Every sequence starts from `first`. A stretch is a run of steps in which none ends; sequences
-    # are sorted longest first, so those that go on are the first rows of the state.
-    state = State(*(np.repeat(part, stretches[0].num_sequences, axis=0) for part in first))
+    total_sequences = stretches[0].num_sequences
+    state = State(*(np.repeat(part, total_sequences, axis=0) for part in first))
     outputs = []
     for frames, num_sequences in stretches:
-        state = State(*(part[:num_sequences] for part in state))
-        hidden, state = recurrent.recur(
-            z[frames].reshape(-1, num_sequences, z.shape[1]), site, state
-        )
+        # The sequences that have ended are the last rows.
+        state = State(state.hidden[:num_sequences], state.cell[:num_sequences])
+        z_by_step = z[frames].reshape(-1, num_sequences, z.shape[1])
+        hidden, state = recurrent.recur(z_by_step, site, state)
         outputs.append(hidden.reshape(-1, hidden.shape[2]))
     hidden = outputs[0] if len(outputs) == 1 else np.concatenate(outputs)
-    return hidden, State(*(part[:1] for part in state))
+    return hidden, State(state.hidden[:1], state.cell[:1])
 
 
 def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
@@ -344,9 +362,13 @@ def join_pairs(frames: Value, lengths: Sequence[int] | None = None) -> Value:
 
 
 def _join_pairs(frames: np.ndarray, lengths: Sequence[int] | None) -> np.ndarray:
+    """Halves the frame rate of concatenated sequences, by joining frames in pairs.
+
+    Frames a0 a1 a2 b0 b1 with the `lengths` [3, 2] give the rows (a0 a1), (a2 0) and (b0 b1).
+    """
     sizes = np.array(lengths or [len(frames)])
-    # Insert a zero frame after each sequence of odd length.
-    frames = np.insert(frames, sizes.cumsum()[sizes % 2 == 1], 0, axis=0)
+    ends_of_odd_sequences = sizes.cumsum()[sizes % 2 == 1]
+    frames = np.insert(frames, ends_of_odd_sequences, values=0, axis=0)
     return frames.reshape(len(frames) // 2, -1)
 
 

@@ -49,7 +49,10 @@ class Site(NamedTuple):
         return self.codes(x) * self.scale
 
     def of_row(self, row: int) -> "Site":
-        """The scalar quantizer of one row, such as an LSTM direction; a single value serves all."""
+        """Returns the scalar quantizer of one row, such as one direction of an LSTM.
+
+        Each field has a value per row, or a single one for all rows, which the modulo selects.
+        """
         return Site(*(np.ravel(field)[row % np.size(field)] for field in self))
 
 
@@ -113,7 +116,7 @@ class Weight:
                 return float_inputs @ self._numbers
             # The kernel dequantizes the weight; `rounds=False` leaves the inputs in float.
             return native.project(float_inputs, self._pack(1)[0], self._scale, rounds=False)
-        # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
+        # Each part of `x` has its own scale, so it needs its own matmul: x W = x1 W1 + x2 W2.
         multiply_first_part, *other_calls = self._prepare_matmul_calls(x.scale)
         if not other_calls:
             # `x.whole` holds the integers, and `CODE_INPUTS` tells the kernel so.
@@ -121,9 +124,8 @@ class Weight:
         width = x.whole.shape[1] // len(x.scale)
         total = multiply_first_part(x.whole[:, :width], native.CODE_INPUTS)
         for part, multiply_part in enumerate(other_calls, start=1):
-            total += multiply_part(
-                x.whole[:, part * width : (part + 1) * width], native.CODE_INPUTS
-            )
+            part_codes = x.whole[:, part * width : (part + 1) * width]
+            total += multiply_part(part_codes, native.CODE_INPUTS)
         return total
 
     def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
@@ -155,30 +157,36 @@ class Weight:
         return outputs, state
 
     def _prepare_matmul_calls(self, scales: np.ndarray) -> list[native.Projection]:
-        """Returns a kernel call for each part of an input row, given the parts' scales."""
+        """Returns a cached integer matmul for each separately scaled part of the input.
+
+        For a weight ``[512, out]`` and two input `scales`, the first multiplies by the weight's
+        rows 0 to 255, and the second by the others. The caller adds up their results.
+        """
         key = scales.tobytes()
         if key not in self._matmul_calls:
-            parts = zip(self._pack(len(scales)), scales, strict=True)
+            weight_blocks = self._pack(len(scales))
             self._matmul_calls[key] = [
                 # An integer sum is scaled by the input's scale times the weight's.
-                native.Projection(codes, scale * self._scale)
-                for codes, scale in parts
+                native.Projection(block, input_scale * self._scale)
+                for block, input_scale in zip(weight_blocks, scales, strict=True)
             ]
         return self._matmul_calls[key]
 
     def _prepare_lstm_call(self, site: Site | None) -> native.Recurrence:
-        """Returns the LSTM kernel call for a quantizer of the hidden state, or for none."""
+        """Returns a cached native function that runs an LSTM with this recurrent weight.
+
+        It multiplies in integers if `site` quantizes the hidden state, and in float for None.
+        """
         key = tuple(map(float, site or ()))  # (scale, low, high), or empty
         if key in self._lstm_calls:
             return self._lstm_calls[key]
         if site is None:
             self._lstm_calls[key] = native.Recurrence(self._numbers)
         else:
-            # The kernel quantizes the hidden state by (1 / scale, low, high), and multiplies its
-            # integer sums by the hidden state's scale times the weight's.
-            (packed,), scale = self._pack(1), site.scale * self._scale[0]
-            quantizer = float(1 / site.scale), float(site.low), float(site.high)
-            self._lstm_calls[key] = native.Recurrence(packed, quantizer, scale)
+            (packed_weight,) = self._pack(parts=1)
+            output_scale = site.scale * self._scale[0]  # the hidden state's times the weight's
+            hidden_quantizer = float(1 / site.scale), float(site.low), float(site.high)
+            self._lstm_calls[key] = native.Recurrence(packed_weight, hidden_quantizer, output_scale)
         return self._lstm_calls[key]
 
     @functools.cached_property

@@ -24,9 +24,12 @@ def describe(policy: str | None, variables: Iterable[str]) -> dict[str, Any]:
     """Returns the quantizer of each activation, and `shares_codes`, as newer headers store them.
 
     They are rebuilt from the name of the file's `policy` (None for float) and its variables' paths.
+    Under "int8", the variable "clips/encoder_1/input/clip" shows that the activation
+    "encoder_1/input" has a symmetric quantizer, of 8 bits and with one scale for the tensor.
     """
     activations = {}
-    for name in variables if policy is not None else ():
+    quantized_variables = () if policy is None else variables
+    for name in quantized_variables:
         # Such as "params/encoder_1/kernel" or "clips/encoder_1/input/clip".
         collection, layer, tensor_name, *clip_path = name.split("/")
         if collection == "clips":

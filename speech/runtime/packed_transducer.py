@@ -52,12 +52,13 @@ def read(
     with packed_file.refuse_damage(path, "recognizer"):
         config, vocabulary = read_header(header)
         variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
-    # The name of the frozen encoder (`trunk`), or None for log-mel features. The file holds no
-    # local paths, so they are restored from its run folder; the digest must match the header's.
-    name = stored_paths.find_trunk(private_paths.restore_transducer(config, path), path).model.trunk
-    trunk.check(path, name, header.get("trunk"))
+    # A frozen encoder (`trunk`) may replace the log-mel features. The file holds only its digest
+    # and no local paths, so these are restored from the file's run folder.
+    local_config = private_paths.restore_transducer(config, path)
+    trunk_name = stored_paths.find_trunk(local_config, path).model.trunk
+    trunk.check(path, trunk_name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
-        trunk_size = None if name is None else trunk.find(name).size
+        trunk_size = None if trunk_name is None else trunk.find(trunk_name).size
         shape_checks.check(
             variables, shape_checks.of_transducer(config.model, len(vocabulary), trunk_size)
         )
@@ -75,7 +76,7 @@ def read(
         "weights": {name: weight for name, (_, weight) in models.items()},
         "length_reward": length_reward,
     }
-    front_end = description.front_end(config.data) if name is None else trunk.find(name)
+    front_end = description.front_end(config.data) if trunk_name is None else trunk.find(trunk_name)
     return Transcriber.of(manifest, front_end, networks)
 
 
@@ -115,62 +116,25 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
     look-ahead buffer (`waiting_k`). With look-ahead, `padding` ``[1]`` is the number of zero frames
     that flush the buffers at the end.
     """
-    size, layer_numbers = config.encoder_size, range(1, config.encoder_layers + 1)
-    state_shapes: dict[str, list[int | str]] = {}
-    if not config.bidirectional:
-        state_shapes |= {
-            f"{part}_{layer}": [1, size] for layer in layer_numbers for part in State._fields
-        }
-    if config.lookahead:
-        state_shapes |= {f"waiting_{layer}": ["waiting", size] for layer in layer_numbers}
-
-    def encode(
-        features: Sequence[np.ndarray], padding: int, states_before: Mapping[str, np.ndarray]
-    ) -> tuple[list[np.ndarray], dict[str, np.ndarray]]:
-        """Encodes sequences that start from one state; the next state is valid for only one."""
-        next_states = {}
-        hidden, lengths = np.concatenate(features), [len(frames) for frames in features]
-        # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
-        if 0 in config.reduce_after:
-            hidden, lengths = _reduce(hidden, lengths)
-        for layer in layer_numbers:
-            state = None
-            if f"hidden_{layer}" in states_before:
-                state = State(states_before[f"hidden_{layer}"], states_before[f"cell_{layer}"])
-            # Quantized codes pass only from one LSTM straight to the next.
-            returns_codes = layer < config.encoder_layers and not config.lookahead
-            hidden, state = layers.lstm(
-                f"encoder_{layer}", hidden, state, rounds=returns_codes, lengths=lengths
-            )
-            next_states |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
-            if config.lookahead:
-                assert isinstance(hidden, np.ndarray)
-                past, sequences = states_before.get(f"waiting_{layer}", hidden[:0]), []
-                for sequence in _split(hidden, lengths):
-                    frames, next_states[f"waiting_{layer}"] = layers.look_ahead(
-                        f"lookahead_{layer}", sequence, past, padding
-                    )
-                    sequences.append(frames)
-                hidden, lengths = np.concatenate(sequences), [len(frames) for frames in sequences]
-            if layer in config.reduce_after:
-                hidden, lengths = _reduce(hidden, lengths)
-        return _split(layers.dense("encoder_projection", hidden), lengths), next_states
+    state_shapes = _encoder_state_shapes(config)
 
     def run(frames: np.ndarray, padding: np.ndarray | None = None, **states_before: np.ndarray):
-        (encoded,), states = encode(
-            [frames], 0 if padding is None else int(padding[0]), states_before
-        )
+        num_zero_frames = 0 if padding is None else int(padding[0])
+        (encoded,), states = _encode(layers, config, [frames], num_zero_frames, states_before)
         return [encoded, *(states[name] for name in state_shapes)]
 
     def run_all(features: list[np.ndarray]) -> list[np.ndarray]:
-        # Encode in groups of about `_MAX_GATES` gate values, to bound the memory.
-        groups = np.cumsum([len(frames) for frames in features]) * 4 * size // _MAX_GATES
-        encoded = []
-        for group in np.unique(groups):
-            members = [features[index] for index in np.flatnonzero(groups == group)]
+        # Encode in groups of about `_MAX_GATES` LSTM gate values, to bound the memory.
+        gates_per_frame = 4 * config.encoder_size
+        frames_so_far = np.cumsum([len(frames) for frames in features])
+        group_of_recording = frames_so_far * gates_per_frame // _MAX_GATES
+        all_encoded = []
+        for group in np.unique(group_of_recording):
+            members = [features[index] for index in np.flatnonzero(group_of_recording == group)]
             # Whole recordings start without a state, and flush their look-ahead with zero frames.
-            encoded += encode(members, config.lookahead, {})[0]
-        return encoded
+            encoded, _ = _encode(layers, config, members, config.lookahead, states_before={})
+            all_encoded += encoded
+        return all_encoded
 
     outputs = {f"next_{name}": shape for name, shape in state_shapes.items()}
     return BatchEncoder(
@@ -179,6 +143,76 @@ def encoder(layers: Layers, config: TransducerConfig) -> BatchEncoder:
         run,
         run_all,
     )
+
+
+def _encoder_state_shapes(config: TransducerConfig) -> dict[str, list[int | str]]:
+    """Returns the name and shape of each array that a streaming encoder carries between chunks."""
+    size, layer_numbers = config.encoder_size, range(1, config.encoder_layers + 1)
+    shapes: dict[str, list[int | str]] = {}
+    if not config.bidirectional:
+        for layer in layer_numbers:
+            shapes[f"hidden_{layer}"] = [1, size]
+            shapes[f"cell_{layer}"] = [1, size]
+    if config.lookahead:
+        for layer in layer_numbers:
+            shapes[f"waiting_{layer}"] = ["waiting", size]  # a varying number of buffered frames
+    return shapes
+
+
+def _encode(
+    layers: Layers,
+    config: TransducerConfig,
+    features: Sequence[np.ndarray],
+    padding: int,
+    states_before: Mapping[str, np.ndarray],
+) -> tuple[list[np.ndarray], dict[str, np.ndarray]]:
+    """Runs the encoder: LSTM layers, each with optional look-ahead and halving of the frame rate.
+
+    Args:
+        layers: the model's weights and quantizers.
+        config: its architecture.
+        features: ``[time, features]`` of each sequence. They are concatenated instead of padded.
+        padding: zero frames that the look-ahead appends, at the end of a recording; else 0.
+        states_before: when streaming, each layer's LSTM state and look-ahead buffer; else empty.
+
+    Returns:
+        The encoder vectors of each sequence, and the states for the next chunk of a stream, which
+        are only valid for a single sequence.
+    """
+    next_states = {}
+    hidden = np.concatenate(features)
+    lengths = [len(frames) for frames in features]
+    # `reduce_after` lists the layers after which the frame rate is halved; 0 is the input.
+    if 0 in config.reduce_after:
+        hidden, lengths = _reduce(hidden, lengths)
+    for layer in range(1, config.encoder_layers + 1):
+        state = None
+        if f"hidden_{layer}" in states_before:
+            state = State(states_before[f"hidden_{layer}"], states_before[f"cell_{layer}"])
+        # Quantized outputs pass only from one LSTM straight to the next.
+        feeds_lstm = layer < config.encoder_layers and not config.lookahead
+        hidden, state = layers.lstm(
+            f"encoder_{layer}", hidden, state, rounds=feeds_lstm, lengths=lengths
+        )
+        next_states[f"hidden_{layer}"] = state.hidden
+        next_states[f"cell_{layer}"] = state.cell
+
+        if config.lookahead:  # adds weighted future frames, within each sequence
+            assert isinstance(hidden, np.ndarray)
+            buffered = states_before.get(f"waiting_{layer}", hidden[:0])
+            sequences = []
+            for sequence in _split(hidden, lengths):
+                ready, waiting = layers.look_ahead(
+                    f"lookahead_{layer}", sequence, buffered, padding
+                )
+                sequences.append(ready)
+                next_states[f"waiting_{layer}"] = waiting
+            hidden = np.concatenate(sequences)
+            lengths = [len(frames) for frames in sequences]
+        if layer in config.reduce_after:
+            hidden, lengths = _reduce(hidden, lengths)
+    encoded = layers.dense("encoder_projection", hidden)
+    return _split(encoded, lengths), next_states
 
 
 def _reduce(frames: Value, lengths: list[int]) -> tuple[Value, list[int]]:
@@ -225,19 +259,19 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
     It maps `tokens` ``[rows]`` and each layer's `hidden_k` and `cell_k` ``[rows, size]`` to the
     `log_probs` ``[rows, labels]`` of the next label, followed by the next states.
     """
-    names = [f"layer_{layer}" for layer in range(1, config.layers + 1)]
-    step_first_layer = layers.reader(names[0])  # includes the embedding of the tokens
+    step_first_layer = layers.reader("layer_1")  # includes the embedding of the tokens
 
     def run(tokens: np.ndarray, **states: np.ndarray):
-        next_states, x = [], np.zeros(0)
-        for layer, name in enumerate(names, start=1):
-            state = State(*(states[f"{part}_{layer}"] for part in State._fields))
-            state = step_first_layer(tokens, state) if layer == 1 else layers.step(name, x, state)
-            # The next LSTM reads the hidden state as it is quantized; the output layer has a
-            # quantizer of its own.
-            x = layers.seen(name, state.hidden) if layer < len(names) else state.hidden
-            next_states += state
-        return [log_softmax(layers.dense("output", x)), *next_states]
+        state = step_first_layer(tokens, State(states["hidden_1"], states["cell_1"]))
+        next_states = [state.hidden, state.cell]
+        for layer in range(2, config.layers + 1):
+            # The hidden state of the layer below, quantized if the policy shares it.
+            inputs = layers.seen(f"layer_{layer - 1}", state.hidden)
+            state_before = State(states[f"hidden_{layer}"], states[f"cell_{layer}"])
+            state = layers.step(f"layer_{layer}", inputs, state_before)
+            next_states += [state.hidden, state.cell]
+        logits = layers.dense("output", state.hidden)  # which has an input quantizer of its own
+        return [log_softmax(logits), *next_states]
 
     state_shapes = {
         f"{part}_{layer}": ["rows", config.size]

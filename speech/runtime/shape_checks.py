@@ -21,23 +21,27 @@ _FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
 
 
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
-    """Raises `ValueError` if the variables' paths or shapes differ from the expected ones."""
-    # A quantized weight keeps its array in `codes`; "clips/" holds clipping thresholds.
-    shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
-    params = {
-        name.removeprefix("params/"): shape
-        for name, shape in shapes.items()
-        if name[:6] != "clips/"
-    }
-    # This layer is for training only, and the first format lacks it.
-    params = {name: shape for name, shape in params.items() if not name.startswith("ctc_output/")}
-    packed_file.check_shapes(params, expected)
-    layers = {name.split("/")[0] for name in params}
-    for name, shape in shapes.items():
-        # A clipping threshold belongs to a known layer, and is a scalar or one per direction.
-        has_valid_size = math.prod(shape) <= 2
-        if name.startswith("clips/") and (name.split("/")[1] not in layers or not has_valid_size):
-            raise ValueError(f"the header has no place for {name} of the shape {shape}")
+    """Raises `ValueError` if the variables' paths or shapes differ from the expected ones.
+
+    `variables` holds parameters, such as "params/output/bias", and the clipping thresholds of
+    activations, such as "clips/output/input/clip". `expected` lists only the parameters.
+    """
+    param_shapes, clip_shapes = {}, {}
+    for path, variable in variables.items():
+        array = getattr(variable, "codes", variable)  # a quantized weight's integers
+        name = path.removeprefix("params/")
+        if path.startswith("clips/"):
+            clip_shapes[path] = tuple(array.shape)
+        elif not name.startswith("ctc_output/"):  # only for training; the first format lacks it
+            param_shapes[name] = tuple(array.shape)
+    packed_file.check_shapes(param_shapes, expected)
+
+    layers = {name.split("/")[0] for name in param_shapes}
+    for path, shape in clip_shapes.items():
+        layer = path.split("/")[1]
+        has_valid_size = math.prod(shape) <= 2  # a scalar, or one for each direction of an LSTM
+        if layer not in layers or not has_valid_size:
+            raise ValueError(f"the header has no place for {path} of the shape {shape}")
 
 
 def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None) -> Shapes:

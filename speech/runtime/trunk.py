@@ -67,7 +67,7 @@ class Trunk(NamedTuple):
         return frames.astype(np.float16)
 
     def recall(self, waveform: np.ndarray) -> np.ndarray:
-        """The frames of a recording, encoded once and cached on disk: 0.2 GB per hour."""
+        """Returns the frames of a recording, cached on disk by its hash: 0.2 GB per hour."""
         name = hashlib.sha256(np.asarray(waveform, np.float32).tobytes()).hexdigest()[:32]
         path = cache_dir() / "trunks" / self.digest / f"{name}.npy"
         try:
@@ -122,19 +122,23 @@ class TrunkStream:
             The newly available frames, ``[frames, size]`` float32.
         """
         self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
-        # The first `_known` frames of the buffered samples were returned by earlier calls.
+        # The buffer begins with `_known` frames that earlier calls returned. They are encoded again
+        # as past context. A frame has `_hop` samples.
         if is_last:
             return self._trunk.encode(self._samples)[self._known :].astype(np.float32)
         past, step, future = map(num_frames, (PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS))
-        frames = [np.zeros((0, self._trunk.size), np.float32)]
-        # Each window returns `step` new frames, after the `_known` ones that serve as its past.
-        while len(self._samples) >= (end := (self._known + step + future) * self._hop):
-            frames.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
+        new_frames = [np.zeros((0, self._trunk.size), np.float32)]
+        while True:
+            window_samples = (self._known + step + future) * self._hop
+            if len(self._samples) < window_samples:
+                return np.concatenate(new_frames)
+            window = self._trunk.encode(self._samples[:window_samples])
+            new_frames.append(window[self._known : self._known + step])
             # Keep at most `past` returned frames as the next window's context.
-            num_dropped = max(0, self._known + step - past)
+            num_returned = self._known + step
+            self._known = min(num_returned, past)
+            num_dropped = num_returned - self._known
             self._samples = self._samples[num_dropped * self._hop :]
-            self._known += step - num_dropped
-        return np.concatenate(frames)
 
 
 def num_frames(seconds: float) -> int:

@@ -82,10 +82,10 @@ def word_error_rate(
     if num_samples < 1:
         raise ValueError(f"`num_samples` must be positive, got {num_samples}.")
 
-    counts = np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
+    counts = _count_all(references, hypotheses)
     substitutions, deletions, insertions, words, character_errors, characters = counts.sum(axis=0)
-    errors = counts[:, :3].sum(axis=1)  # of each utterance; column 3 has its words
-    low, high = _bootstrap(errors, counts[:, 3], confidence, num_samples, seed)
+    errors, reference_lengths = _word_errors(counts)  # of each utterance
+    low, high = _bootstrap(errors, reference_lengths, confidence, num_samples, seed)
     return WordErrorRate(
         rate=_ratio(errors.sum(), words),
         low=low,
@@ -118,15 +118,12 @@ def paired_difference(
         >>> paired_difference(["a b", "c d"], ["a x", "c x"], ["a b", "c d"])
         Difference(change=-0.5, low=-0.5, high=-0.5)
     """
-    before, after = (
-        np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
-        for hypotheses in (first, second)
-    )
-    # Columns 0 to 2 are substitutions, deletions and insertions; 3 is the reference's words.
-    extra_errors, words = (after - before)[:, :3].sum(axis=1), before[:, 3]
-    return Difference(
-        _ratio(extra_errors.sum(), words.sum()), *_bootstrap(extra_errors, words, 0.95, 10_000, 0)
-    )
+    first_errors, words = _word_errors(_count_all(references, first))
+    second_errors, _ = _word_errors(_count_all(references, second))
+    extra_errors = second_errors - first_errors
+    change = _ratio(extra_errors.sum(), words.sum())
+    low, high = _bootstrap(extra_errors, words, confidence=0.95, num_samples=10_000, seed=0)
+    return Difference(change, low, high)
 
 
 def align(reference: str, hypothesis: str) -> list[Column]:
@@ -148,6 +145,17 @@ def align(reference: str, hypothesis: str) -> list[Column]:
     ]
 
 
+def _count_all(references: Sequence[str], hypotheses: Sequence[str]) -> np.ndarray:
+    """Returns the six counts of `_count` for each utterance, ``[utterances, 6]``."""
+    return np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
+
+
+def _word_errors(counts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Returns each utterance's word errors and reference words, from its row of `_count_all`."""
+    substitutions, deletions, insertions, words = counts[:, :4].T
+    return substitutions + deletions + insertions, words
+
+
 def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, int]:
     """Counts substitutions, deletions, insertions, words, character errors and characters.
 
@@ -158,11 +166,12 @@ def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, in
     deletions = sum(in_hypothesis is None for _, in_hypothesis in word_pairs)
     insertions = sum(in_reference is None for in_reference, _ in word_pairs)
     errors = sum(in_reference != in_hypothesis for in_reference, in_hypothesis in word_pairs)
-    in_reference, in_hypothesis = (" ".join(text.split()) for text in (reference, hypothesis))
-    character_errors = int(kaldialign.edit_distance(in_reference, in_hypothesis)["total"])
     substitutions = errors - deletions - insertions
     words = len(word_pairs) - insertions
-    return substitutions, deletions, insertions, words, character_errors, len(in_reference)
+
+    reference, hypothesis = " ".join(reference.split()), " ".join(hypothesis.split())
+    character_errors = int(kaldialign.edit_distance(reference, hypothesis)["total"])
+    return substitutions, deletions, insertions, words, character_errors, len(reference)
 
 
 def _bootstrap(

@@ -131,7 +131,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         every_shape: bool = False,
     ):
         """Stores the options; with a number of epochs, plans them all to count the batches."""
-        # The last entries are those of the index -1, which stands for no utterance.
+        # Rows of fewer utterances are padded with the index -1, which reads these appended zeros.
         self._seconds = np.append(lengths.seconds, [0.0])
         self._labels = np.append(lengths.labels + 1, [0])  # with a space after each
         self._buckets = tuple(buckets)
@@ -178,7 +178,10 @@ class BatchPlan(Sequence[PlannedBatch]):
         return PlannedBatch(bucket, tuple(map(rows.item, row_indices)))
 
     def locate(self, epochs: float) -> int:
-        """Returns the index of the batch that follows a fractional number of epochs."""
+        """Returns the index of the batch that follows a fractional number of epochs.
+
+        If the first two epochs have 10 and 12 batches, 1.5 epochs end at batch 16.
+        """
         if self._num_epochs is not None and epochs >= self._num_epochs:
             return len(self)
         epoch = int(epochs)
@@ -210,11 +213,10 @@ class BatchPlan(Sequence[PlannedBatch]):
             raise ValueError("`lengths` must fit the last bucket; add a longer one.")
         num_rows = len(rows.speed)
         # Each pass is shuffled already; only several passes (`replicas`) need to be mixed.
-        order = (
-            random.permutation(num_rows)
-            if self._replicas and self._shuffle
-            else np.arange(num_rows)
-        )
+        if self._replicas and self._shuffle:
+            order = random.permutation(num_rows)
+        else:
+            order = np.arange(num_rows)
         batches = self._cut_batches(rows, order)
         if self._shuffle and not self._shortest_first:
             batches = [batches[i] for i in random.permutation(len(batches))]
@@ -223,12 +225,21 @@ class BatchPlan(Sequence[PlannedBatch]):
         return _Epoch(rows, batches)
 
     def _cut_batches(self, rows: _Rows, order: np.ndarray) -> list[tuple[int, np.ndarray]]:
-        """Splits the rows into full batches; returns (bucket, row indices) by ascending bucket."""
+        """Splits the rows into full batches; returns (bucket, row indices) by ascending bucket.
+
+        The rows wait in one queue, those of the longest bucket first, and each bucket takes whole
+        batches from its front. So a bucket with 6 rows and a batch size of 4 also takes 2 shorter
+        rows, which fit it too. Only where the queue runs out are rows repeated.
+
+        Args:
+            rows: of an epoch; `rows.bucket` is the shortest bucket that each fits.
+            order: the row indices in the order to keep within a bucket, unless sorted by length.
+        """
         counts = np.bincount(rows.bucket, minlength=len(self._buckets))
         num_batches = count_batches(counts, self._buckets, every_shape=self._every_shape)
-        # The longest bucket is served first, since it can hold the rows that follow its own.
         queue = np.argsort(-rows.seconds, kind="stable") if self._shortest_first else order
-        queue = queue[np.argsort(-rows.bucket[queue], kind="stable")]
+        longest_bucket_first = np.argsort(-rows.bucket[queue], kind="stable")
+        queue = queue[longest_bucket_first]
 
         batches = []
         for bucket_index, bucket in reversed(list(enumerate(self._buckets))):
@@ -239,9 +250,10 @@ class BatchPlan(Sequence[PlannedBatch]):
             if len(chosen) < capacity:
                 # Fill the last batch with repeats, preferably of rows that it does not contain.
                 fitting = order[rows.bucket[order] <= bucket_index]
-                last_rows = chosen[capacity - bucket.rows :]
-                others = fitting[~np.isin(fitting, last_rows)]
-                filler = np.resize(np.concatenate([others, last_rows]), capacity - len(chosen))
+                in_last_batch = chosen[capacity - bucket.rows :]
+                others = fitting[~np.isin(fitting, in_last_batch)]
+                by_preference = np.concatenate([others, in_last_batch])
+                filler = np.resize(by_preference, capacity - len(chosen))  # cycles if too few
                 chosen = np.concatenate([chosen, filler])
             bucket_batches = chosen.reshape(-1, bucket.rows)
             if self._shortest_first:
@@ -250,7 +262,11 @@ class BatchPlan(Sequence[PlannedBatch]):
         return batches
 
     def _list_passes(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
-        """Lists the ranges of speed and tempo of an epoch's one pass, or of each replica."""
+        """Lists the (speed range, tempo range) of each pass that an epoch makes over the data.
+
+        Usually there is one pass, with random factors. With `replicas`, the speeds (0.9, 1.1) and
+        no change of tempo give three passes, at the fixed speeds 1, 0.9 and 1.1.
+        """
         if not self._replicas:
             return [(self._speed, self._tempo)]
         factors = [(speed, 1.0) for speed in self._speed] + [(1.0, tempo) for tempo in self._tempo]
@@ -270,35 +286,54 @@ class BatchPlan(Sequence[PlannedBatch]):
         """
         num_utterances = len(self._seconds) - 1
         order = random.permutation(num_utterances) if self._shuffle else np.arange(num_utterances)
-        # A slowed utterance must still fit where its original does.
+        # Below these speeds, an utterance would outlast the longest bucket.
         least_speeds = self._seconds[order] / self._buckets[-1].seconds
         speeds = draw_speeds(random, speed_range, least_speeds)
         gaps = random.uniform(*GAP_SECONDS, num_utterances)
         is_joined = random.random(num_utterances) < self._join_probability
-        num_joined = np.where(
-            is_joined, random.integers(JOINED[0], JOINED[1] + 1, num_utterances), 1
-        )
+        drawn_sizes = random.integers(JOINED[0], JOINED[1] + 1, num_utterances)
+        num_joined = np.where(is_joined, drawn_sizes, 1)  # in a row that starts at this utterance
         tempos = np.ones(num_utterances)
         if tempo_range != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
             tempos = random.uniform(*tempo_range, num_utterances)
         # Speed and tempo together must not slow an utterance beyond the longest bucket.
         tempos = np.maximum(tempos, least_speeds / speeds)
         if not self._join_probability:
-            return self._make_rows(order[:, None], np.zeros((num_utterances, 0)), speeds, tempos)
+            no_gaps = np.zeros((num_utterances, 0))
+            return self._make_rows(order[:, None], no_gaps, speeds, tempos)
+        return self._join_utterances(order, num_joined, gaps, speeds, tempos)
 
-        # The row that would begin at each position, shortened until it fits.
-        num_joined = np.minimum(num_joined, num_utterances - np.arange(num_utterances))
-        positions = (np.arange(num_utterances)[:, None] + np.arange(_MAX_JOINED)) % num_utterances
+    def _join_utterances(
+        self,
+        order: np.ndarray,
+        num_joined: np.ndarray,
+        gaps: np.ndarray,
+        speeds: np.ndarray,
+        tempos: np.ndarray,
+    ) -> _Rows:
+        """Groups consecutive utterances of `order` into rows that fit the longest bucket.
+
+        All arguments have an entry for each position in `order`. To work on whole arrays, this
+        builds the row that would start at every position, of `num_joined` utterances, shortens
+        those that are too long, and then keeps rows that do not overlap. With the `order` a b c d
+        and `num_joined` [2, 3, 1, 1], the rows ab, bcd, c and d are built; ab, c and d are kept.
+        """
+        num_utterances = len(order)
+        starts, slots = np.arange(num_utterances), np.arange(_MAX_JOINED)
+        num_joined = np.minimum(num_joined, num_utterances - starts)
+        # [rows, slots]. The modulo only keeps unused slots within bounds.
+        positions = (starts[:, None] + slots) % num_utterances
         while True:
-            is_member = np.arange(_MAX_JOINED) < num_joined[:, None]
-            indices = np.where(is_member, order[positions], -1)
-            silences = np.where(is_member[:, 1:], gaps[positions[:, :-1]], 0.0)
+            is_used = slots < num_joined[:, None]
+            indices = np.where(is_used, order[positions], -1)
+            # A silence follows an utterance if the next slot is used.
+            silences = np.where(is_used[:, 1:], gaps[positions[:, :-1]], 0.0)
             rows = self._make_rows(indices, silences, speeds, tempos)
-            is_too_long = (rows.bucket == len(self._buckets)) & (num_joined > 1)
-            if not is_too_long.any():
-                # Of these overlapping rows, keep those that follow each other without overlap.
+            fits_no_bucket = rows.bucket == len(self._buckets)
+            must_shorten = fits_no_bucket & (num_joined > 1)
+            if not must_shorten.any():
                 return rows.take(_row_starts(num_joined.tolist()))
-            num_joined -= is_too_long
+            num_joined[must_shorten] -= 1
 
     def _make_rows(
         self, indices: np.ndarray, gaps: np.ndarray, speed: np.ndarray, tempo: np.ndarray
@@ -313,9 +348,8 @@ class BatchPlan(Sequence[PlannedBatch]):
         # exactly a bucket's length, despite rounding.
         first_fit = np.full(len(indices), len(self._buckets), np.int16)
         for bucket_index, bucket in reversed(list(enumerate(self._buckets))):
-            first_fit[(labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))] = (
-                bucket_index
-            )
+            fits = (labels <= bucket.labels) & (seconds <= bucket.seconds * (1 + 1e-9))
+            first_fit[fits] = bucket_index
         return _Rows(indices, gaps, speed, tempo, seconds, first_fit)
 
 
@@ -334,19 +368,26 @@ def draw_speeds(
 
 
 def count_batches(counts: np.ndarray, buckets: Sequence[Bucket], *, every_shape: bool) -> list[int]:
-    """Counts each bucket's batches per epoch; `counts[b]` rows have b as their first fit.
+    """Counts each bucket's batches per epoch; for `counts[b]` rows, b is the shortest that fits.
 
-    A bucket completes its last batch with rows of shorter ones. See `BatchPlan` for `every_shape`.
+    From the longest bucket down, each takes the rows that no shorter one can hold, and completes
+    its last batch with shorter rows. With batches of 4, the counts [6, 5] give [1, 2]: the long
+    bucket takes its 5 rows and 3 short ones, which leaves 3. With `every_shape`, each bucket gets
+    at least one batch.
     """
     num_fitting = np.cumsum(counts).tolist()  # rows that each bucket could hold
-    num_batches, num_left = [0] * len(buckets), num_fitting[-1]
+    num_rows = num_fitting[-1]
+    num_batches = [0] * len(buckets)
+    num_left = num_rows
     for bucket_index, bucket in reversed(list(enumerate(buckets))):
-        # From the longest bucket down, each takes the remaining rows that no shorter one can hold.
-        num_shorter = num_fitting[bucket_index - 1] if bucket_index else 0
-        are_too_few = num_shorter < min(buckets[bucket_index - 1].rows, num_fitting[-1])
-        if are_too_few and not every_shape:
-            num_shorter = 0  # They stay here, since a batch of their own would be mostly copies.
-        needed = math.ceil((num_left - num_shorter) / bucket.rows)
+        num_for_shorter = 0
+        if bucket_index > 0:
+            shorter = bucket_index - 1
+            # Fewer rows than a batch stay here, since their own batch would be mostly repeats.
+            fills_a_batch = num_fitting[shorter] >= min(buckets[shorter].rows, num_rows)
+            if fills_a_batch or every_shape:
+                num_for_shorter = num_fitting[shorter]
+        needed = math.ceil((num_left - num_for_shorter) / bucket.rows)
         num_batches[bucket_index] = max(needed, 1 if every_shape else 0)
         num_left -= num_batches[bucket_index] * bucket.rows
     return num_batches
@@ -371,7 +412,10 @@ def _concatenate(parts: list[_Rows]) -> _Rows:
 
 
 def _row_starts(sizes: list[int]) -> list[int]:
-    """Returns the start of each row, if a row starting at position i has `sizes[i]` utterances."""
+    """Returns the starts of back-to-back rows, if one that starts at i has `sizes[i]` utterances.
+
+    The sizes [2, 3, 1, 1] give [0, 2, 3]: position 1 lies inside the first row.
+    """
     starts, position = [], 0
     while position < len(sizes):
         starts.append(position)

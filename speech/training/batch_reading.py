@@ -56,15 +56,15 @@ def read_batch(
         planned: its bucket and its rows.
         utterances: a split of a corpus.
         usable: maps the plan's indices to indices into `utterances`.
-        vocabulary: see `loader.batches`.
+        vocabulary: maps characters to labels; with None, the batch has no labels.
         sample_rate: Hz of the utterances.
         buckets: of the plan.
         num_learners: adds a leading axis of learners, or None.
-        alternatives: see `loader.batches`.
-        with_step: see `loader.batches`.
-        with_index: see `loader.batches`.
-        targets: see `loader.batches`.
-        encode: see `loader.batches`.
+        alternatives: n-best lists of texts, by the name of the utterance.
+        with_step: whether to include `step` in each row.
+        with_index: whether to include the index of each row's first utterance.
+        targets: the HMM state of each frame, for each of `utterances`.
+        encode: a frozen encoder, whose frames then replace the waveforms.
         num_alternatives: `count_alternatives`, which spares each batch a pass over them all.
         read_rows: loads the recordings; by default one after another.
         buffers: gives the memory of the waveforms; by default it is new.
@@ -78,42 +78,39 @@ def read_batch(
     bucket, num_rows = buckets[planned.bucket], len(planned.items)
     max_samples = round(bucket.seconds * sample_rate)
     separator = " " if vocabulary is not None and " " in vocabulary.characters else ""
-    to_encode, lengths, texts, nbest_lists, moments = [], [], [], [], []
     width = max_samples if encode is None else 0  # a frozen encoder's frames replace the samples
     waveforms, paddings = (buffers or BufferPool()).empty((2, num_rows, width))
     positions = [usable[index] for item in planned.items for index in item.indices]
     loaded = iter((read_rows or map)(utterances.read, positions))
+
+    to_encode, lengths, texts, nbest_lists, moments = [], [], [], [], []
     for row, item in enumerate(planned.items):
         row_utterances = [next(loaded) for _ in item.indices]
         # Resampling may round the length up by a sample.
         audio = _join(item, row_utterances, sample_rate)[:max_samples]
-        lengths.append(length := len(audio))
+        length = len(audio)
+        lengths.append(length)
         if encode is None:
             waveforms[row, :length], waveforms[row, length:] = audio, 0
             paddings[row, :length], paddings[row, length:] = 0, 1
         else:
             to_encode.append(audio)
         if alternatives is not None:
-            candidates = [
-                (utterance.text, alternatives.get(utterance.name, ()))
-                for utterance in row_utterances
-            ]
-            # The alternative transcripts of the whole row, from those of its utterances.
-            nbest_lists.append(join(candidates, separator))
+            nbest_lists.append(_join_alternatives(row_utterances, alternatives, separator))
         texts.append(separator.join(utterance.text for utterance in row_utterances))
         # The feature mean and variance of the first utterance's channel, if the corpus has them.
         moments += utterances.moments_of(row_utterances[:1]) or []
+
     batch: Batch = {"moments": np.stack(moments)} if moments else {}
     if encode is None:
         batch["waveform"], batch["waveform_paddings"] = waveforms, paddings
     else:
-        frames, shape = (
-            [encode(audio) for audio in to_encode],
-            (num_rows, num_frames(bucket.seconds)),
-        )
+        frames = [encode(audio) for audio in to_encode]
+        shape = num_rows, num_frames(bucket.seconds)
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
     if vocabulary is not None:
-        labels, shape = [vocabulary.encode(text) for text in texts], (num_rows, bucket.labels)
+        labels = [vocabulary.encode(text) for text in texts]
+        shape = num_rows, bucket.labels
         batch["labels"], batch["label_paddings"] = pad_rows(labels, shape, np.int32)
     if vocabulary is not None and alternatives is not None:
         nbest_size = num_alternatives or count_alternatives(alternatives)
@@ -125,22 +122,31 @@ def read_batch(
     if with_index:
         batch["index"] = np.array([usable[item.indices[0]] for item in planned.items], np.int32)
     if targets is not None:
-        # Frame targets follow the speed perturbation: each frame takes its original's target.
-        states = [
-            frame_targets.stretch(
-                targets[usable[item.indices[0]]],
-                item.speed,
-                frame_targets.num_frames(length, sample_rate),
-            )
-            for item, length in zip(planned.items, lengths, strict=True)
-        ]
+        stretched = []  # the targets must follow the speed perturbation of the audio
+        for item, length in zip(planned.items, lengths, strict=True):
+            original = targets[usable[item.indices[0]]]
+            num_targets = frame_targets.num_frames(length, sample_rate)
+            stretched.append(frame_targets.stretch(original, item.speed, num_targets))
         shape = num_rows, frame_targets.num_frames(max_samples, sample_rate)
-        batch["targets"], batch["target_paddings"] = pad_rows(states, shape, np.int32)
+        batch["targets"], batch["target_paddings"] = pad_rows(stretched, shape, np.int32)
     if num_learners is None:
         return batch
     return {
         name: value.reshape(num_learners, -1, *value.shape[1:]) for name, value in batch.items()
     }
+
+
+def _join_alternatives(
+    utterances: Sequence[Utterance], alternatives: Alternatives, separator: str
+) -> list[str]:
+    """Returns the n-best list of a row: its text k joins hypothesis k of each of its utterances.
+
+    An utterance with fewer hypotheses contributes its true transcript.
+    """
+    texts_and_hypotheses = [
+        (utterance.text, alternatives.get(utterance.name, ())) for utterance in utterances
+    ]
+    return join(texts_and_hypotheses, separator)
 
 
 def count_alternatives(alternatives: Alternatives) -> int:

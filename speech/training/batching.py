@@ -151,7 +151,7 @@ def batches(
         num_buckets=num_buckets or bucket_fitting.MOST_BUCKETS,
         speed=speed,
     )
-    # Rounding must not let in a recording that is to be left out.
+    # Bucket lengths are rounded up, which must not let in a recording over `max_seconds`.
     shapes = tuple(shape._replace(seconds=min(shape.seconds, max_seconds)) for shape in shapes)
     encode = _find_encoder(frozen_encoder, corpus, is_perturbed=tuple(speed) != (1, 1))
     plan, load = loader.prepare(
@@ -216,9 +216,14 @@ class _Batches(Loader):
         self._plan, self._older_epoch = read.plan, older_epoch
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Seeks to a saved position; a 0.11.0 state maps to the same fraction of its epoch."""
+        """Seeks to a saved position.
+
+        Release 0.11.0 had another number of batches per epoch, so its batch index is converted to
+        the batch that lies as many epochs into this plan.
+        """
         if "arguments" not in state:  # only states of 0.11.0 lack them
-            state = {"next_index": self._plan.locate(int(state["next_index"]) / self._older_epoch)}
+            epochs_done = int(state["next_index"]) / self._older_epoch
+            state = {"next_index": self._plan.locate(epochs_done)}
         super().set_state(state)
 
 

@@ -32,7 +32,8 @@ class BufferPool:
             buffer = None
         if buffer is None or len(buffer) < size:  # So all buffers grow to the largest shape.
             buffer = np.empty(size, np.float32)
-        # Views refer to the array that wraps a memoryview; those of a slice would skip the slice.
+        # `array` must live as long as any view of it. A view of `buffer[:size]` would refer
+        # straight to `buffer`, but NumPy does not look through the memoryview `buffer.data`.
         array = np.frombuffer(buffer.data, np.float32, size)
         weakref.finalize(array, self._free.append, buffer)
         return array.reshape(shape)

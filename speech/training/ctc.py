@@ -90,8 +90,8 @@ def _loss(
 ) -> jax.Array:
     """The CTC loss by the forward recursion alone; `_differentiate_loss` is its JVP."""
     emitted = _emission_log_probs(jax.nn.log_softmax(logits), is_frame, labels, is_label, blank_id)
-    # Every sequence starts in the blank before label 0.
-    ends, _ = _forward_recursion(emitted, labels, jnp.zeros_like(labels, shape=len(labels)))
+    first_blank = jnp.zeros_like(labels, shape=len(labels))  # all start before label 0
+    ends, _ = _forward_recursion(emitted, labels, first_blank)
     return _loss_from_final_scores(ends, is_label)
 
 
@@ -103,24 +103,11 @@ def _differentiate_loss(
     logits, is_frame, labels, is_label = primals
     log_probs = jax.nn.log_softmax(logits)
     emitted = _emission_log_probs(log_probs, is_frame, labels, is_label, blank_id)
-    # The directions get an axis of their own, since joining them along a sharded batch would move
-    # data between devices. A reversed sequence begins after its padded labels.
-    num_padded = jnp.sum(~is_label, axis=1)
-    ends, entering = _forward_recursion(
-        jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 2))], axis=1), emitted),
-        jnp.stack([labels, labels[:, ::-1]]),
-        jnp.stack([jnp.zeros_like(num_padded), num_padded]),
-    )
-    losses = _loss_from_final_scores(ends[0], is_label)
+    losses, state_posteriors = _state_posteriors(emitted, labels, is_label)
 
-    def find_posteriors(entering: jax.Array, emitted: jax.Array) -> jax.Array:
-        # Forward score, times the emission, times the backward score; the loss is -log P.
-        log_joint = entering[:, 0] + emitted + jnp.flip(entering[:, 1], (0, 2))
-        # The bounds only matter if the labels do not fit, where they keep all values finite.
-        return jnp.exp(jnp.clip(log_joint + losses[None, :, None], _LOG_NEGLIGIBLE, 1))
-
-    state_posteriors = jax.tree.map(find_posteriors, entering, emitted)
-    # A matmul, since a GPU's scatter would add up repeated labels in no fixed order.
+    # A symbol's posterior sums those of its states; [frames, batch, states] becomes
+    # [batch, frames, vocabulary]. For labels that is a one-hot matmul, since a GPU's scatter would
+    # add up repeated labels in no fixed order.
     posteriors = jnp.einsum(
         "tbu,buv->btv",
         state_posteriors.label,
@@ -128,10 +115,43 @@ def _differentiate_loss(
         precision=jax.lax.Precision.HIGHEST,
     )
     is_blank = (jnp.arange(logits.shape[2]) == blank_id)[None, None]
-    posteriors += is_blank * state_posteriors.blank.sum(axis=2).T[:, :, None]
+    blank_posteriors = state_posteriors.blank.sum(axis=2).T  # [batch, frames]
+    posteriors += is_blank * blank_posteriors[:, :, None]
     # A frame's posteriors sum to 1, but for the rounding errors that they have in common.
     gradient = jnp.exp(log_probs) - posteriors / posteriors.sum(axis=2, keepdims=True)
-    return losses, jnp.sum(gradient * tangents[0], axis=(1, 2))
+    logits_tangent = tangents[0]
+    return losses, jnp.sum(gradient * logits_tangent, axis=(1, 2))
+
+
+def _state_posteriors(
+    emitted: _States, labels: jax.Array, is_label: jax.Array
+) -> tuple[jax.Array, _States]:
+    """Runs forward-backward; returns the losses, and the probability of each state at each frame.
+
+    `emitted` and the posteriors are ``[frames, batch, states]``, for blank and for label states.
+    The backward scores are the forward scores with frames and labels reversed.
+    """
+
+    def reverse(scores: jax.Array) -> jax.Array:
+        return jnp.flip(scores, (0, 2))  # frames and states
+
+    # The two directions get an axis of their own, since joining them along a sharded batch would
+    # move data between devices.
+    num_padded = jnp.sum(~is_label, axis=1)
+    both_emitted = jax.tree.map(lambda x: jnp.stack([x, reverse(x)], axis=1), emitted)
+    both_labels = jnp.stack([labels, labels[:, ::-1]])
+    # Reversed labels begin with their padding, which the start state skips.
+    first_blanks = jnp.stack([jnp.zeros_like(num_padded), num_padded])
+    ends, entering = _forward_recursion(both_emitted, both_labels, first_blanks)
+    losses = _loss_from_final_scores(ends[0], is_label)  # of the forward direction
+
+    def find_posteriors(entering: jax.Array, emitted: jax.Array) -> jax.Array:
+        forward, backward = entering[:, 0], reverse(entering[:, 1])
+        log_posterior = forward + emitted + backward + losses[None, :, None]  # the loss is -log P
+        # The upper bound only matters if the labels do not fit, where it keeps all values finite.
+        return jnp.exp(jnp.clip(log_posterior, _LOG_NEGLIGIBLE, 1))
+
+    return losses, jax.tree.map(find_posteriors, entering, emitted)
 
 
 def _emission_log_probs(
@@ -141,10 +161,12 @@ def _emission_log_probs(
 
     The blank states share one value, ``[frames, batch, 1]``; labels are ``[frames, batch, U]``.
     """
-    # [batch, frames, U]; "clip" makes the index of a padded label harmless, whatever its value.
-    label_log_probs = jax.vmap(lambda row, index: row.take(index, axis=1, mode="clip"))(
-        log_probs, labels
-    )
+
+    def take_labels(log_probs: jax.Array, labels: jax.Array) -> jax.Array:
+        # "clip" makes the index of a padded label harmless, whatever its value.
+        return log_probs.take(labels, axis=1, mode="clip")
+
+    label_log_probs = jax.vmap(take_labels)(log_probs, labels)  # [batch, frames, U]
     label = jnp.where(is_frame[:, :, None] & is_label[:, None, :], label_log_probs, _LOG_ZERO)
     blank = jnp.where(is_frame, log_probs[:, :, blank_id], 0)[:, :, None]
     return _States(*(jnp.maximum(x, _LOG_ZERO).swapaxes(0, 1) for x in (blank, label)))
@@ -153,10 +175,14 @@ def _emission_log_probs(
 def _forward_recursion(
     emitted: _States, labels: jax.Array, first_blank: jax.Array
 ) -> tuple[jax.Array, _States]:
-    """Runs the forward recursion.
+    """Runs CTC's forward recursion over the frames.
+
+    The labels "ab" have the states - a - b -, where - is a blank. From frame to frame, an alignment
+    stays in its state, moves to the next, or skips a blank between two different labels. The U + 1
+    blank states and the U label states are kept in separate arrays.
 
     Args:
-        emitted: the result of `_emission_log_probs`, with any axes in place of the batch.
+        emitted: of the blank, ``[frames, ..., 1]``, and of the labels, ``[frames, ..., U]``.
         labels: ``[..., U]``.
         first_blank: ``[...]``, the blank before the first label that is no padding.
 
@@ -169,10 +195,13 @@ def _forward_recursion(
     def advance(entering: _States, emitted: _States) -> tuple[_States, _States]:
         blank, label = entering.blank + emitted.blank, entering.label + emitted.label
         # A blank follows itself or the label before it; the first blank has no such label.
-        before = jnp.pad(label, [(0, 0)] * (label.ndim - 1) + [(1, 0)], constant_values=_LOG_ZERO)
-        next_blank = add_logs(blank, before)
-        # A label follows its blank, or also the label before it if the two differ.
-        next_label = add_logs(label, jnp.where(is_repeat, blank[..., :-1], next_blank[..., :-1]))
+        one_in_front = [(0, 0)] * (label.ndim - 1) + [(1, 0)]
+        label_before = jnp.pad(label, one_in_front, constant_values=_LOG_ZERO)
+        next_blank = add_logs(blank, label_before)
+        # A label follows itself, its blank, or the label before it if the two differ. `next_blank`
+        # is already the sum of the last two.
+        from_earlier_states = jnp.where(is_repeat, blank[..., :-1], next_blank[..., :-1])
+        next_label = add_logs(label, from_earlier_states)
         return _States(next_blank, next_label), entering
 
     is_first = jax.nn.one_hot(first_blank, labels.shape[-1] + 1, dtype=bool)
@@ -188,8 +217,9 @@ def _forward_recursion(
 
 
 def _loss_from_final_scores(ends: jax.Array, is_label: jax.Array) -> jax.Array:
-    """Returns the losses from the final scores ``[batch, U + 1]`` of `_forward_recursion`."""
-    return -jnp.take_along_axis(ends, is_label.sum(axis=1)[:, None], axis=1)[:, 0]
+    """Returns the losses ``[batch]``; ``ends[:, u]`` is log P(the frames spell u labels)."""
+    num_labels = is_label.sum(axis=1)
+    return -jnp.take_along_axis(ends, num_labels[:, None], axis=1)[:, 0]
 
 
 def count_frames_needed(labels: jax.Array, is_label: jax.Array) -> jax.Array:

@@ -49,7 +49,11 @@ def prepare_joiner(joiner: Joiner, frames: jax.Array, prefixes: jax.Array) -> tu
 
 
 def _record_linen_layers(joiner: Joiner, *inputs: jax.Array) -> tuple[jax.Array, set[str]]:
-    """Returns the logits, and the paths of the linen layers with parameters that `init` called."""
+    """Calls `joiner`; returns its logits, and the paths of the linen layers that it initialized.
+
+    Only layers with parameters count, and only during a model's `init`. Comparing the paths of two
+    calls reveals a joiner that creates new layers each time.
+    """
     linen, paths = sys.modules.get("flax.linen"), set()
     if linen is None:
         return joiner(*inputs), paths
@@ -66,7 +70,12 @@ def _record_linen_layers(joiner: Joiner, *inputs: jax.Array) -> tuple[jax.Array,
 
 
 def _freeze_nnx_state(joiner: Joiner) -> Joiner:
-    """Makes each call of an NNX module, method or partial start from the present random state."""
+    """Returns a joiner that runs on a fresh copy of its NNX modules' random state in each call.
+
+    Dropout increments a counter in its module, which NNX forbids inside a JAX loop that closes over
+    the module. A copy that is made inside the loop may change. Modules are found in the joiner
+    itself, as the `self` of a bound method, and among the arguments of a `functools.partial`.
+    """
     nnx = sys.modules.get("flax.nnx")
     if nnx is None:
         return joiner
@@ -82,11 +91,17 @@ def _freeze_nnx_state(joiner: Joiner) -> Joiner:
         if inspect.ismethod(value):  # its module is `__self__`, which must be copied too
             return make_copier(functools.partial(value.__func__, value.__self__))
         if isinstance(value, functools.partial):
-            parts = [make_copier(part) for part in (value.func, *value.args)]
-            options = {name: make_copier(option) for name, option in value.keywords.items()}
-            return lambda: functools.partial(
-                *(copy() for copy in parts), **{name: copy() for name, copy in options.items()}
-            )
+            copy_function = make_copier(value.func)
+            arg_copiers = [make_copier(arg) for arg in value.args]
+            keyword_copiers = {name: make_copier(arg) for name, arg in value.keywords.items()}
+
+            def copy_partial() -> Any:
+                function = copy_function()
+                args = [copy() for copy in arg_copiers]
+                keywords = {name: copy() for name, copy in keyword_copiers.items()}
+                return functools.partial(function, *args, **keywords)
+
+            return copy_partial
         return lambda: value
 
     copy_joiner = make_copier(joiner)

@@ -40,18 +40,32 @@ def read_tiles(
     num_logits: int,
     frames_per_tile: int | None,
 ) -> Any:
-    """Applies `read` to each tile of logits, and joins the results, ``[batch, T, U + 1, ...]``."""
+    """Computes ``read(logits)`` for all frames, while holding the logits of only one tile.
+
+    Args:
+        read: maps logits ``[batch, frames, U + 1, num_logits]`` to a few values per node.
+        joiner: computes these logits from a tile and the predictor's outputs.
+        encoded: the encoder's frames, ``[batch, T, E]``.
+        predicted: the predictor's outputs, ``[batch, U + 1, P]``.
+        num_logits: logits per node.
+        frames_per_tile: with None, a tile suits a CPU's caches, and is larger on an accelerator.
+
+    Returns:
+        The results of `read`, joined over the tiles: ``[batch, T, U + 1, ...]``.
+    """
     scan = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
     if frames_per_tile is not None:
         if frames_per_tile < 1:
             raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
         return scan(frames_per_tile)
     batch, num_frames, _ = encoded.shape
-    # As many frames as keep a tile within both limits; a frame has batch * (U + 1) nodes.
-    cpu_frames = min(_TILE_NODES, _TILE_LOGITS // num_logits) / (batch * predicted.shape[1])
+    max_nodes = min(_TILE_NODES, _TILE_LOGITS // num_logits)
+    nodes_per_frame = batch * predicted.shape[1]
+    cpu_frames = max_nodes / nodes_per_frame
+    accelerator_frames = min(int(_ACCELERATOR_FACTOR * cpu_frames), num_frames)
     return jax.lax.platform_dependent(
         cpu=lambda: scan(max(1, int(cpu_frames))),
-        default=lambda: scan(max(1, min(int(_ACCELERATOR_FACTOR * cpu_frames), num_frames))),
+        default=lambda: scan(max(1, accelerator_frames)),
     )
 
 
@@ -62,15 +76,20 @@ def _scan_tiles(
     predicted: jax.Array,
     frames_per_tile: int,
 ) -> Any:
-    """Implements `read_tiles` for a fixed tile size, as a checkpointed loop over the tiles."""
+    """Computes ``read(joiner(...))`` in a checkpointed loop over tiles of `frames_per_tile` frames.
+
+    `encoded` is ``[batch, T, E]``, `predicted` ``[batch, U + 1, P]``, and the results are
+    ``[batch, T, U + 1, ...]``. Ten frames in tiles of 4 are padded to three tiles, and the results
+    of the two extra frames are dropped.
+    """
     batch, num_frames, size = encoded.shape
-    num_tiles = -(-num_frames // frames_per_tile)
+    num_tiles = -(-num_frames // frames_per_tile)  # rounded up
     num_padding_frames = num_tiles * frames_per_tile - num_frames
     tiles = jnp.pad(encoded, ((0, 0), (0, num_padding_frames), (0, 0)))
     tiles = tiles.reshape(batch, num_tiles, frames_per_tile, 1, size).swapaxes(0, 1)
     join_tile = _trace_for_tiles(lambda tile: joiner(tile, predicted[:, None]), tiles[0])
 
-    # Only the normalizers of the first pass are kept; the second recomputes the logits from them.
+    # The forward pass saves only the normalizers; the backward pass recomputes the logits.
     @functools.partial(
         jax.checkpoint,
         prevent_cse=False,  # unnecessary inside a loop
@@ -79,11 +98,13 @@ def _scan_tiles(
     def read_tile(index_and_tile: tuple[jax.Array, jax.Array]) -> Any:
         return read(join_tile(*index_and_tile))
 
+    def untile(by_tile: jax.Array) -> jax.Array:
+        """``[tiles, batch, frames, ...] -> [batch, T, ...]``."""
+        by_frame = by_tile.swapaxes(0, 1).reshape(batch, -1, *by_tile.shape[3:])
+        return by_frame[:, :num_frames]
+
     results = jax.lax.map(read_tile, (jnp.arange(num_tiles), tiles))
-    # [tiles, batch, frames, ...] -> [batch, T, ...], without the padding of the last tile.
-    return jax.tree.map(
-        lambda x: x.swapaxes(0, 1).reshape(batch, -1, *x.shape[3:])[:, :num_frames], results
-    )
+    return jax.tree.map(untile, results)
 
 
 def _trace_for_tiles(
@@ -96,8 +117,9 @@ def _trace_for_tiles(
     depend on the tile run only once.
     """
     jaxpr = longer_jaxpr = jax.make_jaxpr(join)(first_tile)
-    if any(map(_random_shapes, jaxpr.eqns)):
-        # A second trace with one more frame shows which random draws are per frame.
+    draws_random_numbers = any(map(_random_shapes, jaxpr.eqns))
+    if draws_random_numbers:
+        # A draw is per frame if its shape changes in a second trace with one more frame.
         longer_tile = jnp.pad(first_tile, ((0, 0), (0, 1), (0, 0), (0, 0)))
         longer_jaxpr = jax.make_jaxpr(join)(longer_tile)
 
@@ -112,10 +134,12 @@ def _trace_for_tiles(
     hoisted = _hoist_tile_independent_calls(jaxpr)
 
     def join_tile(index: jax.Array, tile: jax.Array) -> jax.Array:
-        run = _fold_in_rule(index, longer_jaxpr)
+        run_with_tile_keys = _fold_in_rule(index, longer_jaxpr)
 
         def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-            return hoisted[id(equation)] if id(equation) in hoisted else run(equation, operands)
+            if id(equation) in hoisted:  # computed once, before the scan
+                return hoisted[id(equation)]
+            return run_with_tile_keys(equation, operands)
 
         # `rule` evaluates each equation, and `restore_dtype` supplies each constant.
         (logits,) = jaxprs.interpret(jaxpr, [tile], rule, restore_dtype)
@@ -127,13 +151,16 @@ def _trace_for_tiles(
 def _hoist_tile_independent_calls(jaxpr: Any) -> dict[int, Sequence[Any]]:
     """Returns the results of the jitted calls that all tiles share, by the `id` of their equation.
 
-    JAX would move them out of the forward pass, but not out of a checkpoint's backward pass. Other
-    equations stay in the loop, where a broadcast, say, costs nothing.
+    In ``tile @ jit(quantize)(weights)``, the call of `quantize` is computed here, once. JAX would
+    move it out of the loop in the forward pass, but not in a checkpoint's backward pass. Equations
+    that are no calls stay in the loop, where a broadcast, say, costs nothing.
+
+    To find these calls, `jaxpr` is evaluated with None for the tile. That None spreads to whatever
+    depends on the tile, has side effects, or draws random numbers.
     """
     hoisted = {}
 
     def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-        # None stands for a value that must be computed inside the loop.
         needs_tile = any(x is None for x in operands)
         if needs_tile or equation.effects or _random_shapes(equation):
             return [None] * len(equation.outvars)
@@ -154,23 +181,27 @@ def _is_traced_half_precision(x: Any) -> bool:
 
 
 def _fold_in_rule(index: jax.Array, longer_jaxpr: Any) -> Callable[..., Sequence[Any]]:
-    """An interpreter rule that folds the tile's index into the keys of per-frame random draws.
+    """Returns an interpreter rule that gives tile number `index` its own dropout masks.
 
-    A draw is per frame if it has another shape in `longer_jaxpr`, the same function traced for a
-    longer tile. Other draws, such as a DropConnect mask on the weights, are shared by all tiles.
+    The rule folds `index` into the keys of per-frame random draws. These have another shape in
+    `longer_jaxpr`, the same function traced with one more frame: a dropout mask
+    ``[batch, 4, U + 1, size]`` is ``[batch, 5, U + 1, size]`` there. A DropConnect mask on the
+    weights keeps its shape, and so keeps its key: all tiles share it.
     """
-    longer_draws = filter(_random_shapes, longer_jaxpr.eqns)
+    longer_draws = filter(_random_shapes, longer_jaxpr.eqns)  # the equations that draw, in order
     fold_in = jnp.vectorize(lambda key: jax.random.fold_in(key, index))
 
     def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         shapes = _random_shapes(equation)
-        # Both jaxprs draw in the same order, so the next draw there is this one's counterpart.
-        longer = next(longer_draws) if shapes else equation
-        if not shapes or shapes == _random_shapes(longer):
+        if not shapes:  # it draws nothing
+            return jaxprs.bind(equation, operands)
+        counterpart = next(longer_draws)  # both jaxprs draw in the same order
+        is_shared_by_tiles = shapes == _random_shapes(counterpart)
+        if is_shared_by_tiles:
             return jaxprs.bind(equation, operands)
         if equation.primitive.name in jaxprs.PLAIN_CALLS | jaxprs.CHECKPOINTS:
             # Descend into the call, which may hold both per-frame and shared draws.
-            inner_rule = _fold_in_rule(index, jaxprs.called_jaxpr(longer))
+            inner_rule = _fold_in_rule(index, jaxprs.called_jaxpr(counterpart))
             return jaxprs.interpret(jaxprs.called_jaxpr(equation), operands, inner_rule)
         if not any(map(_is_key, operands)):
             raise ValueError(
@@ -187,8 +218,11 @@ def _random_shapes(equation: JaxprEqn) -> list[tuple[int, ...]]:
     if equation.primitive.name == "random_bits":
         result: Any = equation.outvars[0].aval
         return [result.shape]
-    nested = (inner for jaxpr in jaxprs_in_params(equation.params) for inner in jaxpr.eqns)
-    return [shape for inner in nested for shape in _random_shapes(inner)]
+    shapes = []
+    for jaxpr in jaxprs_in_params(equation.params):  # such as the body of a call or a loop
+        for inner_equation in jaxpr.eqns:
+            shapes += _random_shapes(inner_equation)
+    return shapes
 
 
 def _is_key(x: Any) -> bool:

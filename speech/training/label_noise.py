@@ -82,17 +82,15 @@ def bernoulli_switchout(
     check_switchout(vocabulary_size, temperature)
     number_key, position_key, label_key = jax.random.split(key, 3)
     valid = label_paddings == 0
-    # n of each sequence. `exact=False` does not weigh n by the number of sequences at that
-    # distance.
+    # n of each sequence. `exact=False` draws it by the formula above, with no binomial factor.
     num_replacements = draw_num_replacements(
         number_key, valid, vocabulary_size - 1, temperature, exact=False
     )
     rates = num_replacements / jnp.maximum(jnp.sum(valid, axis=1), 1)
     batch, length = labels.shape
     is_replaced = valid & (draw_uniform(position_key, (batch, length)) < rates[:, None])
-    return jnp.where(
-        is_replaced, draw_other_labels(label_key, labels, vocabulary_size, blank_id), labels
-    )
+    replacements = draw_other_labels(label_key, labels, vocabulary_size, blank_id)
+    return jnp.where(is_replaced, replacements, labels)
 
 
 def top_k_sampling(
@@ -143,13 +141,15 @@ def top_k_sampling(
         logits, _ = jax.eval_shape(lambda: language_model_step(start, initial_state))
         blank_id = resolve_blank_id(blank_id, logits.shape[1])
     choice_key, rank_key = jax.random.split(key)
+    # Draw in advance which positions are replaced, and by which of the `top_k` candidates. Both are
     # [U, batch]: the scan runs over the first axis, and more padding changes no draw.
     chosen = jax.random.bernoulli(choice_key, rate, (length, batch)) & (label_paddings.T == 0)
     ranks = jax.random.randint(rank_key, (length, batch), 0, top_k)
 
     def next_label(carry: tuple[jax.Array, Any], position: tuple[jax.Array, ...]) -> Any:
         true_labels, is_drawn, rank = position
-        logits, state = language_model_step(*carry)
+        previous_labels, state = carry
+        logits, state = language_model_step(previous_labels, state)
         if not 1 <= top_k < logits.shape[1]:
             raise ValueError(
                 f"`top_k` must be from 1 to the {logits.shape[1] - 1} labels beside the blank, "
@@ -158,9 +158,9 @@ def top_k_sampling(
         # Cutting the blank off, unlike masking it, also holds where labels have logits of -inf.
         blank = resolve_blank_id(blank_id, logits.shape[1])
         logits = _sharding.unshard_last_axis(shard_like(logits, labels))
-        _, best = _sharding.top_k(jnp.delete(logits, blank, axis=1), top_k)
-        # Each row's `rank`-th best candidate, as an index into the vocabulary with its blank.
-        drawn = _skip_blank(take(best, rank), blank).astype(labels.dtype)
+        _, candidates = _sharding.top_k(jnp.delete(logits, blank, axis=1), top_k)
+        index_without_blank = take(candidates, rank)  # each row's `rank`-th best
+        drawn = _skip_blank(index_without_blank, blank).astype(labels.dtype)
         perturbed = jnp.where(is_drawn, drawn, true_labels)
         return (perturbed, shard_like(state, labels)), perturbed
 
@@ -225,11 +225,12 @@ def nbest_smooth(
     )
     length = max(labels.shape[1], alternatives.shape[2])
 
-    def pad_and_select(drawn, true, padding):
-        drawn, true = (
-            jnp.pad(x, ((0, 0), (0, length - x.shape[1])), constant_values=padding)
-            for x in (drawn, true)
-        )
+    def pad(sequences: jax.Array, fill_value: int) -> jax.Array:
+        num_missing = length - sequences.shape[1]
+        return jnp.pad(sequences, ((0, 0), (0, num_missing)), constant_values=fill_value)
+
+    def pad_and_select(drawn: jax.Array, true: jax.Array, fill_value: int) -> jax.Array:
+        drawn, true = pad(drawn, fill_value), pad(true, fill_value)
         return jnp.where(is_replaced[:, None], drawn, true).astype(true.dtype)
 
     return (
@@ -258,23 +259,27 @@ def draw_num_replacements(
     P(n) ~ exp(-n / temperature). With `exact`, n is also weighted by the number of sequences that
     differ in n positions, given `num_labels` labels besides the blank.
     """
-    logits = _num_replacements_logits(
-        jnp.sum(valid, axis=1), valid.shape[1], num_labels, temperature, exact
-    )
-    # Inverse-CDF sampling, so that padding does not change the draw.
+    lengths = jnp.sum(valid, axis=1)
+    logits = _num_replacements_logits(lengths, valid.shape[1], num_labels, temperature, exact)
+    # Inverse-CDF sampling takes one random number per sequence, so padding does not change the
+    # draw: n is the number of CDF values that this number reaches.
     cdf = jnp.cumsum(jax.nn.softmax(logits, axis=1), axis=1)
-    return jnp.sum(jax.random.uniform(key, (len(valid), 1)) >= cdf, axis=1)
+    uniform = jax.random.uniform(key, (len(valid), 1))
+    return jnp.sum(uniform >= cdf, axis=1)
 
 
 def draw_other_labels(
     key: jax.Array, labels: jax.Array, vocabulary_size: int, blank_id: int
 ) -> jax.Array:
-    """Draws for each label another one, uniformly from the vocabulary without the blank."""
+    """Draws for each label another one, uniformly from the vocabulary without the blank.
+
+    Each label moves on by a random nonzero offset, around the circle of all labels. With the blank
+    0 and the labels 1 to 3, the offsets 1 and 2 turn label 2 into 3 and 1, and never into itself.
+    """
     blank_id = resolve_blank_id(blank_id, vocabulary_size)
     num_labels = vocabulary_size - 1
     # Indices into the vocabulary without its blank.
     ranks = labels - (labels > blank_id).astype(labels.dtype)
-    # An offset of 1 to V - 1 around the circle of V labels never comes back to its start.
     # Drawn transposed, so that more padding changes no draw.
     offsets = jax.random.randint(key, labels.shape[::-1], 1, num_labels).T
     return _skip_blank((ranks + offsets) % num_labels, blank_id)

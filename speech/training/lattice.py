@@ -115,7 +115,8 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     """The transducer loss ``[batch]``, and each arc's posterior ``[batch, T, U + 1]``.
 
     An arc's posterior is proportional to the probability of reaching it (alpha), times its own,
-    times that of going on to the end (beta). Beta is the alpha of the reversed lattice.
+    times that of going on to the end (beta). Beta is the alpha of the reversed lattice. The work
+    is done on arrays ``[anti-diagonal, u, batch]``, which `_unskew` turns back at the end.
     """
     num_frames = log_probs.blank.shape[1]
     arcs = _arcs_by_diagonal(log_probs, logit_paddings, label_paddings)
@@ -123,18 +124,21 @@ def _forward_backward(log_probs, logit_paddings, label_paddings):
     # sharded batch would move lattices between devices.
     both_directions = jax.tree.map(lambda x: jnp.stack([x, jnp.flip(x, (0, 1))], axis=2), arcs)
     diagonals, log_likelihood = _scan_diagonals(both_directions)
-    alpha, beta = diagonals[:, :, 0], jnp.flip(diagonals[:, :, 1], (0, 1))
-    through_arc = jnp.concatenate(
-        [alpha + arcs.blank + beta, alpha[:, :-1] + arcs.label + beta[:, 1:]], 1
-    )
+    # alpha[d] is of anti-diagonal d, where the arcs[d] begin, and beta[d] of d + 1, where they end.
+    alpha = diagonals[:, :, 0]
+    beta = jnp.flip(diagonals[:, :, 1], (0, 1))
+    through_blank = alpha + arcs.blank + beta  # from u to u
+    through_label = alpha[:, :-1] + arcs.label + beta[:, 1:]  # from u to u + 1
+    through_arc = jnp.concatenate([through_blank, through_label], axis=1)
     # Every alignment takes exactly one arc from an anti-diagonal to the next, so these arcs'
     # posteriors sum to 1. Normalizing them also cancels the shifts of alpha and beta.
     diagonal_posteriors = jax.nn.softmax(through_arc, axis=1)
     blank, label = jnp.split(diagonal_posteriors, [alpha.shape[1]], axis=1)
     label = jnp.pad(label, ((0, 0), (0, 1), (0, 0)))  # no label arc leaves row U
     is_unpadded = _unpadded_masks(log_probs, logit_paddings, label_paddings)
-    posteriors = jax.tree.map(
-        lambda x, mask: jnp.where(mask, _unskew(x, num_frames), 0), Arcs(blank, label), is_unpadded
+    posteriors = Arcs(
+        blank=jnp.where(is_unpadded.blank, _unskew(blank, num_frames), 0),
+        label=jnp.where(is_unpadded.label, _unskew(label, num_frames), 0),
     )
     # Index 0 is the forward direction; rounding may leave its loss slightly below zero.
     return jnp.maximum(-log_likelihood[0], 0), posteriors
@@ -152,9 +156,9 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     """
     # All paths begin at the node (0, 0); `DEAD` stands for log 0.
     start = jnp.full_like(arcs.blank, DEAD, shape=arcs.blank.shape[1:]).at[0].set(0)
-    return jax.lax.platform_dependent(
-        start, arcs, cpu=functools.partial(_scan_with_shifts, _cross), default=_scan_blocks
-    )
+    # On an accelerator, `_scan_blocks` unrolls several steps, to save kernel launches.
+    scan_one_by_one = functools.partial(_scan_with_shifts, _cross)
+    return jax.lax.platform_dependent(start, arcs, cpu=scan_one_by_one, default=_scan_blocks)
 
 
 def _cross(alpha: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
@@ -191,9 +195,14 @@ def _scan_with_shifts(
 
 
 def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
-    """The forward recursion with `_BLOCK` anti-diagonals unrolled per loop step, to be fused."""
+    """The forward recursion for accelerators, `_BLOCK` anti-diagonals in each loop iteration.
+
+    The steps of a block are unrolled, so that they fuse into few kernels. `arcs` are
+    ``[T + U, u, ...]``: 40 anti-diagonals are padded to three blocks of 16. `start` is the first
+    alpha. Returns the alpha of each anti-diagonal, shifted once per block, and log P.
+    """
     num_crossings = len(arcs.blank)
-    num_blocks = -(-num_crossings // _BLOCK)
+    num_blocks = -(-num_crossings // _BLOCK)  # rounded up
 
     def to_blocks(x: jax.Array, filling: float) -> jax.Array:
         after_end = (0, num_blocks * _BLOCK - num_crossings)
@@ -204,7 +213,8 @@ def _scan_blocks(start: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
     blocks = Arcs(to_blocks(arcs.blank, 0), to_blocks(arcs.label, DEAD))
     cross_block = functools.partial(jax.lax.scan, _cross, unroll=True)
     alphas, log_likelihood = _scan_with_shifts(cross_block, start, blocks)
-    return alphas.reshape(num_blocks * _BLOCK, *start.shape)[:num_crossings], log_likelihood
+    alphas = alphas.reshape(num_blocks * _BLOCK, *start.shape)
+    return alphas[:num_crossings], log_likelihood
 
 
 def _arcs_by_diagonal(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
@@ -212,26 +222,29 @@ def _arcs_by_diagonal(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
 
     Returns blanks ``[T + U, U + 1, batch]`` and labels ``[T + U, U, batch]``. Arcs in the padding
     become impossible, but for one path that takes each sequence to the common end (T, U) at no
-    cost.
+    cost. With T = 3 and U = 2, a sequence of 2 frames and 1 label ends at node (2, 1). A free blank
+    leads on to (3, 1), and a free label to (3, 2).
     """
     _, num_frames, num_nodes = log_probs.blank.shape
     lengths, label_lengths = count_lengths(logit_paddings, label_paddings)
     frame = jnp.arange(num_frames + 1)[None, :, None]
     node = jnp.arange(num_nodes)[None, None, :]
-    # That path is blanks after the sequence's last frame, then labels in an extra frame T.
-    free = Arcs(
+    # Free labels lie at t = T, so the label arcs get one more frame than the blanks.
+    is_free = Arcs(
         blank=(frame[:, :-1] >= lengths) & (node == label_lengths),
         label=(frame == num_frames) & (node >= label_lengths),
     )
-    inside = _unpadded_masks(log_probs, logit_paddings, label_paddings)
+    is_unpadded = _unpadded_masks(log_probs, logit_paddings, label_paddings)
 
-    def mask_and_add_free_arcs(x, inside, free):
-        x = jnp.where(inside, jnp.maximum(x, FLOOR), DEAD)
-        # The label arcs get the extra frame T; the blanks need none.
-        below = ((0, 0), (0, free.shape[1] - num_frames), (0, 0))
-        return jnp.where(free, 0, jnp.pad(x, below, constant_values=DEAD))
+    def mask_and_add_free_arcs(
+        arcs: jax.Array, is_unpadded: jax.Array, is_free: jax.Array
+    ) -> jax.Array:
+        arcs = jnp.where(is_unpadded, jnp.maximum(arcs, FLOOR), DEAD)
+        extra_frames = is_free.shape[1] - num_frames  # 1 for labels, 0 for blanks
+        arcs = jnp.pad(arcs, ((0, 0), (0, extra_frames), (0, 0)), constant_values=DEAD)
+        return jnp.where(is_free, 0, arcs)
 
-    blank, label = jax.tree.map(mask_and_add_free_arcs, log_probs, inside, free)
+    blank, label = jax.tree.map(mask_and_add_free_arcs, log_probs, is_unpadded, is_free)
     num_crossings = num_frames + num_nodes - 1
     return Arcs(_skew(blank, num_crossings), _skew(label[:, :, :-1], num_crossings))
 
@@ -260,7 +273,8 @@ def _skew(x: jax.Array, num_crossings: int) -> jax.Array:
     """Indexes a lattice by anti-diagonal: ``[batch, t, u] -> [t + u, u, batch]``.
 
     This needs no gather. Each row u is padded to `num_crossings` + 1 entries; reading the flat
-    array back in rows of `num_crossings` then shifts row u right by u.
+    array back in rows of `num_crossings` then shifts row u right by u. With 3 crossings, and a dot
+    for `DEAD`, the rows "ab" and "cd" are padded to "ab..cd..", and read back as "ab." and ".cd".
     """
     batch, num_frames, num_nodes = x.shape
     x = jnp.transpose(x, (2, 1, 0))
@@ -271,10 +285,13 @@ def _skew(x: jax.Array, num_crossings: int) -> jax.Array:
 
 
 def _unskew(x: jax.Array, num_frames: int) -> jax.Array:
-    """``[t + u, u, batch] -> [batch, t, u]``, the inverse of `_skew`."""
+    """Undoes the indexing of a lattice by anti-diagonal: ``[t + u, u, batch] -> [batch, t, u]``.
+
+    This needs no gather. Reading the flat array in rows that are one entry longer shifts row u left
+    by u: the rows "ab." and ".cd" are read as "ab.." and "cd..", and cut to `num_frames` = 2.
+    """
     num_crossings, num_nodes, batch = x.shape
     x = x.swapaxes(0, 1).reshape(num_nodes * num_crossings, batch)
-    # Reading the flat array in rows that are one entry longer shifts row u left by u.
     x = jnp.pad(x, ((0, num_nodes), (0, 0)))
     x = x.reshape(num_nodes, num_crossings + 1, batch)[:, :num_frames]
     return jnp.transpose(x, (2, 1, 0))

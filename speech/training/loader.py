@@ -175,16 +175,19 @@ class ShareReader:
     read_rows: RowReader
 
     def __call__(self, number: int, share: Share) -> Batch:
-        """Returns the share's rows of a batch, without a device axis."""
+        """Loads this process's rows of the batch `number`, without a device axis.
+
+        The plan does not depend on the devices, so they may not divide a small batch of long
+        recordings. Its rows then repeat: 2 rows on 4 devices become the rows 0, 1, 0, 1.
+        """
         planned = self.plan[number]
-        # The plan is the same for any devices. If they cannot share a small batch of long
-        # recordings, its rows are repeated.
-        num_items, num_shards = len(planned.items), self.num_devices or share.num_shards
-        # Round the batch up to a multiple of the shards; the added rows wrap around to the first.
-        rows = share.select_rows(math.ceil(num_items / num_shards) * num_shards)
-        items = tuple(planned.items[row] for row in (rows % num_items).tolist())
-        part = planned._replace(items=items)
-        return self.load(number, part, num_learners=None, read_rows=self.read_rows)
+        num_items = len(planned.items)
+        num_shards = self.num_devices or share.num_shards
+        padded_size = math.ceil(num_items / num_shards) * num_shards
+        local_rows = share.select_rows(padded_size) % num_items
+        items = tuple(planned.items[row] for row in local_rows.tolist())
+        local_batch = planned._replace(items=items)
+        return self.load(number, local_batch, num_learners=None, read_rows=self.read_rows)
 
 
 def shards(

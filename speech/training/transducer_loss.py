@@ -251,19 +251,25 @@ def _node_log_probs(
     """Returns the log-probabilities of the blank and label arcs, and of any TDT durations."""
     if durations is None:
         return arc_log_probs(logits, labels, blank_id), None
-    if len(set(durations)) < len(durations) or min(durations, default=-1) < 0 or not any(durations):
+    has_duplicates = len(set(durations)) < len(durations)
+    if has_duplicates or any(frames < 0 for frames in durations) or not any(durations):
         raise ValueError(f"`durations` must differ, be at least 0 and not all 0, got {durations}.")
     # The last logits are the durations', which have a softmax of their own.
     token_logits, duration_logits = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
-    return arc_log_probs(token_logits, labels, blank_id), jax.nn.log_softmax(
-        trees.widen(duration_logits)
-    )
+    arcs = arc_log_probs(token_logits, labels, blank_id)
+    return arcs, jax.nn.log_softmax(trees.widen(duration_logits))
 
 
 def sum_alignments(
     log_probs: tuple[Arcs, jax.Array | None], durations: Sequence[int] | None, *paddings: jax.Array
 ) -> jax.Array:
-    """Returns the RNN-T loss, or the TDT loss with `durations`; `paddings` are frames', labels'."""
+    """Returns the losses ``[batch]``: minus the log-probability of all alignments together.
+
+    Args:
+        log_probs: of the blank and label arcs, and of the durations or None.
+        durations: the frames that an arc may take in a token-and-duration transducer, or None.
+        *paddings: of the frames, ``[batch, T]``, and of the labels, ``[batch, U]``.
+    """
     arcs, duration_log_probs = log_probs
     if durations is None or duration_log_probs is None:
         return lattice_loss(arcs, *paddings)
@@ -306,7 +312,9 @@ def arc_log_probs(logits: jax.Array, labels: jax.Array, blank_id: int = 0) -> Ar
 
 @functools.partial(jax.custom_vjp, nondiff_argnums=(2,))
 def _arc_log_probs(logits, next_labels, blank_id):
-    return _arcs_forward(logits, next_labels, blank_id)[0]
+    """Log-probabilities of the blank and the next label, with a gradient that saves memory."""
+    arcs, _ = _arcs_forward(logits, next_labels, blank_id)
+    return arcs
 
 
 def _arcs_forward(logits, next_labels, blank_id):
@@ -329,13 +337,18 @@ def _arcs_forward(logits, next_labels, blank_id):
 
 
 def _arcs_backward(blank_id, residuals, gradients):
-    """The gradient with respect to the logits, by the formula in the module's docstring."""
+    """The gradient with respect to the logits, given those of each node's two arcs.
+
+    An arc is one entry of a log-softmax. So with the arcs' `gradients` g_blank and g_label, the
+    result is -(g_blank + g_label) softmax(z), plus g_blank at the blank and g_label at the label.
+    """
     logits, next_labels, normalizer = residuals
-    total = gradients.blank + gradients.label  # -(B + L), times the gradient of the loss
-    # A node without posterior has no gradient whatever its logits: padding may hold NaN.
-    # Replacing that NaN takes half the time of masking the node, which a CPU may not vectorize.
+    total = gradients.blank + gradients.label
     log_probs = trees.widen(logits) - normalizer[..., None]
-    gradient = -total[..., None] * jnp.exp(jnp.where(log_probs <= 0, log_probs, 0))
+    # Padded nodes have a `total` of 0, but may hold NaN, which fails this comparison and becomes 0.
+    # That takes half the time of masking the node, which a CPU may not vectorize.
+    log_probs = jnp.where(log_probs <= 0, log_probs, 0)
+    gradient = -total[..., None] * jnp.exp(log_probs)
     # Two scatters touch two symbols of a node; comparing every symbol with the label takes longer.
     gradient = gradient.at[..., blank_id].add(gradients.blank)
     frame, node = jnp.indices(total.shape[1:], sparse=True)

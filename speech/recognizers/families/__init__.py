@@ -47,14 +47,14 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engi
     """Opens a model of any family; `api.load` describes the arguments."""
     if runtime not in ("auto", "jax", "onnx"):
         raise ValueError(f"`runtime` must be auto, jax or onnx, got {runtime!r}.")
-    # These options belong to one transcription, not to the model; report the first.
-    for name in sorted(options.keys() & {"nbest", "channel", "audio_stream"}):
+    if transcribe_options := options.keys() & {"nbest", "channel", "audio_stream"}:
+        name = min(transcribe_options)
         raise ValueError(f"`load` has no option `{name}`; give it to `transcribe`.")
     family = find(model)
     if runtime == "onnx" and not family.runs_in_onnx:
         raise ValueError(f"{model} is {family.name}, not an ONNX export; leave out `--runtime`.")
     for name in options:
-        # In Python, an option's name is also how the user has written it.
-        if error_message := family.explain_refusal(name, name, model):
+        # Only Whisper accepts `language` and `translate`. The message quotes `flag`.
+        if error_message := family.explain_refusal(option=name, flag=name, model=model):
             raise ValueError(error_message)
     return family.open(model, runtime, options)

@@ -35,23 +35,17 @@ _KEPT_BIASES = 16  # cached engines, for interleaved recordings that have their 
 
 def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     """Loads a bundled, packed or exported transducer, and builds its engine from `options`."""
-    # Hotwords, and the user's module for a file that holds only weights.
-    bias, module = pop_bias(options), options.pop("module", None)
+    bias = pop_bias(options)
+    module = options.pop("module", None)  # the user's own, for a file that holds only weights
     cache_frames = options.pop("cache_frames", False)
     # A run folder, which has a config.json, takes precedence over a bundled model of its name.
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
         if options.get("beam") != 1:  # greedy search takes none of the bundled language models
-            # The user's options override its defaults.
-            options = bundled.shipped_search(str(model)) | options
-    elif not (path := Path(model)).exists():
-        if isinstance(model, Path):
-            packed_recognizer.run_file(path)  # raises, with the command that makes a run
-        raise ValueError(
-            f"{model}: there is no such folder or file, nor a bundled model of that name "
-            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); pretrained "
-            "ones are named like parakeet, whisper-base or openai/whisper-base."
-        )
+            default_options = bundled.shipped_search(str(model))
+            options = default_options | options
+    else:
+        path = _find_user_model(model)
     if bias:
         options.setdefault("beam", BiasOptions.BEAM)
     search = as_options(SearchOptions, options, model)
@@ -59,17 +53,32 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     if bias and search.beam == 1:
         raise ValueError("hotwords need a beam search; leave out `--beam 1`.")
 
-    if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
+    in_onnx = runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists())
+    if in_onnx:
         if module is not None:
             raise ValueError(f"{model} is an ONNX export, which needs no `module`; leave it out.")
         return _build_engine(_open_export(path, search), Search(beam=search.beam), bias)
-    if path.is_dir():
+    if path.is_dir():  # a training run, which holds the model's file
         path = packed_recognizer.run_file(path)
     in_jax = runtime == "jax"
     transcriber = open_transcriber(path, module, in_jax=in_jax)
     if cache_frames:
         transcriber = _with_cached_frames(transcriber)
     return _fuse(transcriber, search, bias, in_jax=in_jax)
+
+
+def _find_user_model(model: Model) -> Path:
+    """Returns the path of a model that is not bundled; raises `ValueError` if nothing is there."""
+    path = Path(model)
+    if path.exists():
+        return path
+    if isinstance(model, Path):
+        packed_recognizer.run_file(path)  # raises, with the command that trains a model there
+    raise ValueError(
+        f"{model}: there is no such folder or file, nor a bundled model of that name "
+        f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); pretrained "
+        "ones are named like parakeet, whisper-base or openai/whisper-base."
+    )
 
 
 def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
@@ -141,15 +150,19 @@ def make_search(options: SearchOptions) -> Search:
 def _fuse(
     transcriber: Transcriber, options: SearchOptions, bias: "Bias | None", *, in_jax: bool
 ) -> Engine:
-    """Makes the engine of a transducer with its language models and hotwords."""
+    """Makes the engine of a transducer with its language models (shallow fusion) and hotwords.
+
+    Hotwords usually get a bonus in the beam search. But a word n-gram model all but forbids the
+    words that it lacks, which no bonus makes up for, so they are mixed into such a model instead.
+    """
     from ...graphs import spelling
 
-    search, ngram_file = make_search(options), options.language_model
+    search = make_search(options)
+    ngram_file = options.language_model
     if not (bias and ngram_file and spelling.is_arpa(ngram_file)):
-        return _build_engine(add_language_models(transcriber, options, in_jax=in_jax), search, bias)
+        transcriber = add_language_models(transcriber, options, in_jax=in_jax)
+        return _build_engine(transcriber, search, bias)
 
-    # N-grams all but forbid the words that they lack, which no bonus makes up for. So the hotwords
-    # are mixed into the n-grams.
     from ...decoding import hotwords
     from ...runtime import packed_transducer
 
@@ -191,7 +204,11 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
 
 
 def _build_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
-    """Makes the engine of a transducer in any runtime, with hotwords and alignment."""
+    """Makes an engine that transcribes with hotwords, and aligns known texts to audio.
+
+    `bias` holds the hotwords for all audio, and each recording may add its own. One search has one
+    set of hotwords, so the engine groups a batch by hotwords, and has an inner engine for each set.
+    """
     label_texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
@@ -207,21 +224,21 @@ def _build_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" 
         return transducer.make_engine(biased, dataclasses.replace(search, beam=beam))
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
-        # Pieces with the same hotwords are decoded together.
-        results = {}
-        for piece_bias in dict.fromkeys(piece.context.bias for piece in pieces):
+        result_by_piece = {}
+        distinct_biases = dict.fromkeys(piece.context.bias for piece in pieces)
+        for piece_bias in distinct_biases:
             group = [piece for piece in pieces if piece.context.bias == piece_bias]
-            results |= zip(group, engine_for_bias(piece_bias).transcribe(group, nbest), strict=True)
-        return [results[piece] for piece in pieces]
+            results = engine_for_bias(piece_bias).transcribe(group, nbest)
+            result_by_piece.update(zip(group, results, strict=True))
+        return [result_by_piece[piece] for piece in pieces]
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
         from .. import _aligning
 
         return _aligning.by_transducer(transcriber, blocks, text, lexicon)
 
-    return dataclasses.replace(
-        engine_for_bias(None), transcribe=transcribe, align=align, takes_words=True
-    )
+    base_engine = engine_for_bias(None)  # for the sample rate, streaming and the other fields
+    return dataclasses.replace(base_engine, transcribe=transcribe, align=align, takes_words=True)
 
 
 FAMILY = Family(

@@ -53,7 +53,11 @@ def check(durations: Sequence[int] | None) -> tuple[int, ...]:
 
 
 def find_waits(durations: Sequence[int]) -> Waits:
-    """Finds how many steps a path waits after a label or a blank of each duration."""
+    """Tabulates how many steps a path waits after a label or a blank of each duration.
+
+    For the durations 0, 1 and 2, it waits 0, 1 and 2 steps after a label, and 0, 0 and 1 after a
+    blank. Each table is one-hot in log space: 0 at a duration's wait, and -inf elsewhere.
+    """
     frames, waits = np.array(durations)[:, None], np.arange(max(durations) + 1)
     # A label's own step passes no frame. A blank's passes one, which leaves one less to wait.
     after_label = np.where(frames == waits, 0.0, -np.inf)  # [durations, waits]
@@ -68,7 +72,11 @@ def keep_likeliest(log_probs: np.ndarray) -> np.ndarray:
 
 
 def sum_by_wait(log_probs: np.ndarray, waits: np.ndarray) -> list[ByWait]:
-    """Sums each row's log probabilities of durations ``[rows, durations]`` by wait."""
+    """Turns each row's distribution over durations into one over waits, ``[rows, waits]``.
+
+    This is a matmul in log space, of `log_probs` ``[rows, durations]`` with a one-hot table `waits`
+    ``[durations, waits]``. After a blank, say, the durations 0 and 1 both add to the wait 0.
+    """
     return np.logaddexp.reduce(log_probs[:, :, None] + waits, axis=1).tolist()
 
 
@@ -111,7 +119,10 @@ class Waiting:
         self._after_blank, self._after_label = after_blank, after_label
 
     def stay(self, due_rows: list[tuple[int, int]], with_blank: list[float]) -> list[float]:
-        """Returns the score of each hypothesis if it waits or takes a blank, and sets `staying`.
+        """Returns the score of each hypothesis if it emits no label in this step.
+
+        That sums two kinds of paths: those that are waiting anyway, and those that are due and take
+        a blank, which starts a new wait. `self.staying` keeps the same scores split by wait.
 
         Args:
             due_rows: the beam index and the joiner's row of each hypothesis that is due.
@@ -127,11 +138,18 @@ class Waiting:
         self.staying[place] = [-math.inf] * len(self.staying[place])
 
     def after_label(self, row: int, score: float) -> ByWait:
-        """Splits by wait the `score` of a hypothesis that has just emitted a label at `row`."""
-        return [score + wait for wait in self._after_label[row]]
+        """Splits by wait the `score` of a hypothesis that has just emitted a label.
+
+        Entry w adds the log probability, from the joiner's `row`, that the label lasts w frames.
+        """
+        return [score + wait_log_prob for wait_log_prob in self._after_label[row]]
 
     def merged(self, place: int, parent_row: int, arrival: float) -> ByWait:
-        """Adds to hypothesis `place` the paths from its parent, whose score is `arrival`."""
+        """Returns the scores by wait of a hypothesis that is reached in two ways in this step.
+
+        "ab", at `place` in the beam, is reached by staying, and also if its parent "a" emits "b".
+        That second path has the score `arrival`, and the durations of the joiner's `parent_row`.
+        """
         return _add_path(self.staying[place], arrival, self._after_label[parent_row])
 
     def _after_waiting(self) -> list[ByWait]:
@@ -141,4 +159,7 @@ class Waiting:
 
 def _add_path(parts: ByWait, score: float, waits: ByWait) -> ByWait:
     """Adds a path's `score` to `parts`, spread over waits by the log probabilities `waits`."""
-    return [add_log_probs(part, score + wait) for part, wait in zip(parts, waits, strict=True)]
+    return [
+        add_log_probs(part, score + wait_log_prob)
+        for part, wait_log_prob in zip(parts, waits, strict=True)
+    ]

@@ -14,7 +14,12 @@ class FrameBuffer:
         self.lengths = [0] * batch  # frames of each recording so far
 
     def extend(self, encoded: Sequence[np.ndarray], first_needed: Sequence[int]) -> None:
-        """Appends ``[frames, E]`` to each recording, and drops its frames before `first_needed`."""
+        """Appends ``[frames, E]`` to each recording, and drops its frames before `first_needed`.
+
+        `vectors` is rebuilt from the kept frames, one recording after the other. Frame f of
+        recording i is then in row ``offsets[i] + f``: if the first keeps its frames 3 to 7, they
+        are in the rows 0 to 4, and its offset is -3.
+        """
         kept_arrays, num_rows = [], 0
         for index, (frames, first_kept) in enumerate(zip(encoded, first_needed, strict=True)):
             offset, length = self.offsets[index], self.lengths[index]
@@ -23,6 +28,7 @@ class FrameBuffer:
                 kept_arrays.append(self.vectors[offset + first_kept : offset + length])
             kept_arrays.append(frames)
             # Frame `first_kept` moves to row `num_rows` of the new array.
-            self.offsets[index], self.lengths[index] = num_rows - first_kept, length + len(frames)
+            self.offsets[index] = num_rows - first_kept
+            self.lengths[index] = length + len(frames)
             num_rows += self.lengths[index] - first_kept
         self.vectors = np.concatenate(kept_arrays)

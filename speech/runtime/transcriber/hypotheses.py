@@ -8,6 +8,9 @@ keeps its labels, by a blank or a wait. It is *due* if the joiner runs for it; s
 Its *row* is then its index in the joiner's batch, and its *parent* is the hypothesis without its
 last label. `Beam.texts` are the hypotheses, each a `Text`, whose `prefix` is its label sequence.
 
+The search is alignment-length synchronous: a step either emits a label or passes a frame, so after
+`step` steps, a hypothesis with u labels is at frame step - u.
+
 A *wait* is a step in which a token-and-duration transducer (TDT) skips a frame. A *cost* is a
 negated score. `bias` gives hotwords a bonus, or *gain*. `is_whole` means that all frames of the
 recording have arrived.
@@ -166,13 +169,22 @@ class Beam:
         return [scores[place] for place in self.due]
 
     def restrict(self, scores: np.ndarray, log_probs: np.ndarray) -> None:
-        """Applies label limits and hotword bonuses to this beam's rows of `scores`, in place."""
-        # If the longest hypothesis could have emitted all labels at its frame, none is at a limit.
+        """Applies label limits and hotword bonuses to this beam's rows of `scores`, in place.
+
+        Args:
+            scores: ``[rows, labels - 1]``, of each due hypothesis extended by each label.
+            log_probs: ``[rows, labels]``, the joiner's; only likely labels are checked for a bonus.
+        """
+        bias, must_take_blank = self._rules.bias, self.limits.is_reached
+        # A shortcut. The worst case is the longest hypothesis, had it emitted all its labels in its
+        # current frame. If even that is within the limits, all hypotheses are.
         earliest_frame = min(self.frames)
         most_labels = self.step - earliest_frame
-        bias, must_take_blank = self._rules.bias, self.limits.is_reached
         if bias is None and not must_take_blank(
-            most_labels, most_labels, earliest_frame, self.num_frames
+            num_labels=most_labels,
+            in_frame=most_labels,
+            frame=earliest_frame,
+            num_frames=self.num_frames,
         ):
             return
         for row, place in zip(self.rows, self.due, strict=True):
@@ -187,7 +199,8 @@ class Beam:
     def stay(self, after_blank: list[float]) -> None:
         """Scores the hypotheses without a new label, and finishes those at the last frame.
 
-        `after_blank` is the score of each joiner row after a blank.
+        `after_blank` is the score of each joiner row after a blank. The results are stored for
+        `merge`, the next part of the step, along with the hypotheses that it must merge.
         """
         texts, due_rows = self.texts, list(zip(self.due, self.rows, strict=True))
         if self.waiting is None:
@@ -207,8 +220,8 @@ class Beam:
                         self.waiting.drop_staying(place)
         self._scores_without_label = staying
 
-        # A prefix and its parent can reach the same labels in this step, one by staying and one by
-        # a label. `merge` adds up the two.
+        # If the beam holds both "ab" and its parent "a", two paths lead to "ab" in this step: "ab"
+        # stays, or "a" emits "b". Note the parent's joiner row, so that `merge` can add them up.
         row_of: dict[Prefix | None, int] = {texts[place].prefix: row for place, row in due_rows}
         self._parent_rows = {
             place: row_of[text.prefix.parent]
@@ -219,10 +232,13 @@ class Beam:
     def merge(self, scores: np.ndarray) -> None:
         """Initializes `candidates` with the hypotheses that emit no label, merging equal prefixes.
 
-        If a label extends one hypothesis into another of the beam, its probability is added to the
-        latter, and its entry in `scores` ``[rows, labels - 1]`` is set to -inf.
+        `scores` ``[rows, labels - 1]`` rates each due hypothesis extended by each label. If the
+        beam holds "a" and "ab", the probability of "a" + "b" is added to that of "ab", and its
+        entry in `scores` is set to -inf, so that "ab" is a candidate only once. A candidate is the
+        tuple (negated score, place, label), with the label 0 for none.
         """
-        staying, self._arrivals = self._scores_without_label.copy(), {}
+        staying = self._scores_without_label.copy()
+        self._arrivals = {}  # by place, the score of the path from the parent
         for child, row in self._parent_rows.items():
             column = self.texts[child].prefix.label - 1  # the blank has no column
             score_from_parent = self._arrivals[child] = scores.item(row, column)
@@ -231,27 +247,34 @@ class Beam:
         self.candidates = [(-score, place, 0) for place, score in enumerate(staying)]
 
     def find_threshold(self, best_of_rows: list[float]) -> float:
-        """Returns the pruning threshold, given the best label score of each joiner row.
+        """Returns a score below which no candidate can enter the next beam.
 
-        A candidate must be within `prune` of the best score, and among the `width` best known.
+        A candidate must be within `prune` of the best score, and among the `width` best. Instead of
+        sorting all extensions, this bounds the latter from a subset: the best extension of each
+        joiner row (`best_of_rows`, for all beams), and the hypotheses that stay.
         """
         known_scores = best_of_rows[self.rows.start : self.rows.stop]
-        # So far `candidates` holds the hypotheses that stay, with negated scores.
-        known_scores += [-cost for cost, _, _ in self.candidates]
+        known_scores += [-cost for cost, _, _ in self.candidates]  # so far only those that stay
         known_scores.sort(reverse=True)
-        best = max(known_scores[0], self._complete[0].score) if self._complete else known_scores[0]
+        best = known_scores[0]
+        if self._complete:  # finished hypotheses, the best first
+            best = max(best, self._complete[0].score)
         width = self._rules.width
         worst_in_beam = known_scores[width - 1] if len(known_scores) >= width else _LOWEST
+        # `_LOWEST` is finite, so that a score of -inf never passes.
         return max(best - self._rules.prune, worst_in_beam, _LOWEST)
 
     def select(self, threshold: float) -> None:
-        """Keeps the `width` best `candidates` that reach `threshold`."""
+        """Keeps the `width` best `candidates` that reach `threshold`; each begins with its cost."""
         passing = [candidate for candidate in self.candidates if -candidate[0] >= threshold]
         passing.sort()
         self.candidates = passing[: self._rules.width]
 
     def find_extended(self) -> list[int]:
-        """Returns the joiner rows whose label scores contribute to the current `candidates`."""
+        """Returns the joiner rows of the hypotheses that some candidate extends by a label.
+
+        Only these need exact language model scores, since a blank gets none.
+        """
         extended = []
         for _, place, label in self.candidates:
             if label:
@@ -262,30 +285,24 @@ class Beam:
         return extended
 
     def end_step(self, log_probs: np.ndarray, durations: list[int]) -> None:
-        """Makes the `candidates` the new beam, given each joiner row's log probs and duration."""
-        previous_texts, parent_rows, first_row = self.texts, self._parent_rows, self.rows.start
+        """Makes the selected `candidates` the new beam, and empties it if the search is decided.
 
-        def emit(row: int, label: int, prefix: Prefix) -> Text:
-            place = self.due[row - first_row]
-            text, frame = previous_texts[place], self.frames[place]
-            log_prob = log_probs.item(row, label)
-            # See `_Trail`: this emission, the number of labels at its frame, and the earlier ones.
-            trail = frame, durations[row], log_prob, text.count_at(frame) + 1, text.trail
-            state = text.bias_state
-            if (bias := self._rules.bias) is not None:
-                state, _ = bias.advance(state, bias.texts[label])
-            return Text(prefix, trail, state)
-
+        Args:
+            log_probs: ``[rows, labels]``, the joiner's output in this step.
+            durations: the likeliest duration of each joiner row, in frames.
+        """
         texts, scores = [], []
         for cost, place, label in self.candidates:
-            text = previous_texts[place]
+            text, score = self.texts[place], -cost
             if label:
-                text = emit(first_row + self.due.index(place), label, text.prefix.extend(label))
-            # A merged hypothesis takes its parent's alignment if that has over half the mass.
-            elif place in parent_rows and self._arrivals[place] > -cost - _LOG_2:
-                text = emit(parent_rows[place], text.prefix.label, text.prefix)
+                row = self.rows[self.due.index(place)]
+                text = self._emit(row, text.prefix.extend(label), log_probs, durations)
+            elif place in self._parent_rows and self._arrivals[place] > score - _LOG_2:
+                # "ab" was reached by staying, and also from "a" by "b". It keeps one alignment:
+                # here that from its parent, since this path has over half of the probability.
+                text = self._emit(self._parent_rows[place], text.prefix, log_probs, durations)
             texts.append(text)
-            scores.append(-cost)
+            scores.append(score)
         self.texts, self._scores = texts, scores
         if self.waiting is not None:
             self._split_scores_by_wait(self.waiting)
@@ -293,11 +310,28 @@ class Beam:
             self._recombine(self._recombination)
         self.step += 1
 
-        # Stop early if all remaining hypotheses together cannot enter the n-best list.
+        # Stop early if all remaining hypotheses together cannot enter the n-best list, even with
+        # what language models and hotwords may still add (`recovery`).
         if len(self._complete) == self._rules.nbest and self.texts:
             remaining = float(np.logaddexp.reduce(self._scores))
-            if remaining + self._rules.recovery < self._complete[-1].score:  # less than any result
+            if remaining + self._rules.recovery < self._complete[-1].score:
                 self.texts = []
+
+    def _emit(self, row: int, prefix: Prefix, log_probs: np.ndarray, durations: list[int]) -> Text:
+        """Returns the hypothesis of the joiner's `row`, extended by the last label of `prefix`.
+
+        The label's frame, duration and log probability are recorded, for the words' times and
+        confidences. `log_probs` and `durations` hold those of all joiner rows.
+        """
+        place = self.due[row - self.rows.start]
+        parent, frame = self.texts[place], self.frames[place]
+        log_prob = log_probs.item(row, prefix.label)
+        labels_in_frame = parent.count_at(frame) + 1
+        trail = frame, durations[row], log_prob, labels_in_frame, parent.trail  # a linked list
+        bias_state = parent.bias_state  # of hotword matching
+        if (bias := self._rules.bias) is not None:
+            bias_state, _ = bias.advance(bias_state, bias.texts[prefix.label])
+        return Text(prefix, trail, bias_state)
 
     def _finish(self, text: Text, score: float) -> None:
         """Keeps a complete hypothesis, if it is among the best."""
@@ -308,27 +342,37 @@ class Beam:
             self._complete = ranked[: self._rules.nbest]
 
     def _split_scores_by_wait(self, waiting: Waiting) -> None:
-        """Splits the score of each of the `candidates` by how long its paths must still wait."""
+        """Splits the score of each of the `candidates` by how long its paths must still wait.
+
+        In a TDT, the alignments of one text may have predicted different durations. Afterwards,
+        ``waiting.parts[i][w]`` is the log probability of those of candidate i that skip w more
+        frames before they need the joiner again.
+        """
         parts = []
         for cost, place, label in self.candidates:
             if label:
-                # A new label; the cost is its negated score.
-                parts.append(waiting.after_label(self.rows[self.due.index(place)], -cost))
+                row = self.rows[self.due.index(place)]  # which has the new label's durations
+                parts.append(waiting.after_label(row, score=-cost))
             elif place in self._parent_rows:
                 # It stays, and its parent reaches the same labels by emitting the last one.
-                parts.append(waiting.merged(place, self._parent_rows[place], self._arrivals[place]))
+                parent_row, score_from_parent = self._parent_rows[place], self._arrivals[place]
+                parts.append(waiting.merged(place, parent_row, score_from_parent))
             else:
                 parts.append(waiting.staying[place])
         waiting.parts = parts
 
     def _recombine(self, recombination: Recombination) -> None:
-        """Drops each hypothesis for which a better one has the same last labels and frame."""
+        """Drops each hypothesis for which a better one emitted the same last labels at its frame.
+
+        Two such hypotheses, like "well, I think" and "well I think", would go on alike, so one only
+        wastes room in the beam. `recombination.enter` returns the prefixes without the loser.
+        """
         alive = [text.prefix for text in self.texts]
         for text, (cost, old_place, label) in zip(self.texts, self.candidates, strict=True):
             if label and text.prefix in alive:
                 # Only hypotheses with a new label compete, at equal frames and hotword states.
-                place = self.frames[old_place], text.bias_state
-                alive = recombination.enter(text.prefix, place, -cost, alive)
+                frame_and_state = self.frames[old_place], text.bias_state
+                alive = recombination.enter(text.prefix, frame_and_state, -cost, alive)
         if len(alive) < len(self.texts):
             kept = [place for place, text in enumerate(self.texts) if text.prefix in alive]
             self.texts = [self.texts[place] for place in kept]

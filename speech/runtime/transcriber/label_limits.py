@@ -46,12 +46,14 @@ class LabelLimits:
     def is_spent(self, num_labels: Any, frame: Any, num_frames: Any) -> Any:
         """Whether `num_labels` exhaust the label budget at `frame`; later frames have a reserve.
 
-        The arguments are integers or arrays; `num_frames` is the length of the utterance.
+        The arguments are integers or arrays; `num_frames` is the length of the utterance. By
+        default, 10 frames allow 40 labels, but only 22 at frame 0: each later frame reserves 2.
         """
         available = self.total(num_frames)
         # Only the default budget has a reserve; an explicit limit applies as it is.
         if not (self.max_symbols_per_frame or self.max_labels or self.limit_to_frames):
-            available = available - _RESERVED_PER_FRAME * (num_frames - 1 - frame)
+            later_frames = num_frames - 1 - frame
+            available = available - _RESERVED_PER_FRAME * later_frames
         return num_labels >= available
 
     def is_reached(self, num_labels: Any, in_frame: Any, frame: Any, num_frames: Any) -> Any:

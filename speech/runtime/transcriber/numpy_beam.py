@@ -99,49 +99,64 @@ class BeamSearch:
         """Creates a beam for each recording, and the tables of cached network outputs."""
         self._joiner, self._ratio, self._length_reward = joiner, ratio, length_reward
         self._limit_untrained, self._all_durations = limit_untrained, all_durations
-        self._has_durations, self._durations = durations is not None, timing.check(durations)
+        self._has_durations = durations is not None
+        self._durations = timing.check(durations)
         self._waits = timing.find_waits(self._durations)
 
         # Language models and hotwords can raise a score again, so stopping early needs a margin.
         recovery = label_limits.MAX_RECOVERY_NATS if models or ratio or bias else 0.0
-        rules = Rules(beam, nbest, prune, recovery, context if nbest == 1 else None, bias)
-        limits, longest = LabelLimits(max_symbols_per_frame), max(self._durations)
-        self._beams = [
-            Beam(rules, limits, Waiting(longest) if self._has_durations else None)
-            for _ in range(batch)
-        ]
+        # Recombination drops runners-up, which an n-best list needs.
+        recombination_context = context if nbest == 1 else None
+        rules = Rules(beam, nbest, prune, recovery, recombination_context, bias)
+        limits = LabelLimits(max_symbols_per_frame)
+        self._beams: list[Beam] = []
+        for _ in range(batch):
+            waiting = Waiting(max(self._durations)) if self._has_durations else None
+            self._beams.append(Beam(rules, limits, waiting))
         self._encoded = FrameBuffer(batch)
+        self._create_tables(predictor, models, num_rows=_ROWS_PER_HYPOTHESIS * beam * (batch + 1))
 
-        # Each network has a `Table` of cached outputs, in which a prefix has the same row.
-        num_rows = _ROWS_PER_HYPOTHESIS * beam * (batch + 1)
+    def _create_tables(
+        self, predictor: StepNetwork, models: tuple[Fused, ...], num_rows: int
+    ) -> None:
+        """Creates a cache for the predictor and each language model, holding the empty prefix.
+
+        A prefix has the same row in all tables. An eager table is filled for every due hypothesis.
+        A lazy one is filled only for those that survive with the upper bound 0 for its scores.
+        """
         self._rows = Rows(num_rows)
         self._predictor = Table(predictor, num_rows)
-        self._models = [
-            Table(model.network, num_rows, functools.partial(weigh, weight=model.weight))
-            for model in models
-        ]
-        # Eager networks run for every due hypothesis. Language models can be lazy, since their
-        # scores are at most 0; a model of negative weight has no such upper bound.
-        self._eager_tables, self._lazy_tables = [self._predictor], []
-        for table, model in zip(self._models, models, strict=True):
-            (self._eager_tables if model.weight < 0 else self._lazy_tables).append(table)
-        if ratio is not None:
+        self._models: list[Table] = []
+        self._eager_tables = [self._predictor]
+        self._lazy_tables: list[Table] = []
+        for model in models:
+            table = Table(model.network, num_rows, functools.partial(weigh, weight=model.weight))
+            self._models.append(table)
+            if model.weight < 0:  # its weighted log probabilities have no upper bound
+                self._eager_tables.append(table)
+            else:
+                self._lazy_tables.append(table)
+        if self._ratio is not None:
             # Last, where `_join` expects it.
-            self._eager_tables.append(Table(ratio.external, num_rows))
-        # Each beam starts from its empty prefix.
-        roots = self._rows.assign([each.texts[0].prefix for each in self._beams], [])
+            self._eager_tables.append(Table(self._ratio.external, num_rows))
+
+        empty_prefixes = [beam.texts[0].prefix for beam in self._beams]
+        self._rows.assign(empty_prefixes, keep=[])
         for table in self._eager_tables + self._lazy_tables:
-            table.start(*_rows(roots))
+            table.start(*_rows(empty_prefixes))
 
     def feed(self, *encoded: np.ndarray, is_last: bool = False) -> None:
-        """Consumes encoder vectors ``[frames, E]`` of each recording; `is_last` marks the end."""
+        """Buffers each recording's next encoder vectors, and searches as far as they allow.
+
+        Args:
+            *encoded: ``[frames, E]`` for each recording.
+            is_last: whether the recordings end here.
+        """
         self._encoded.extend(encoded, [beam.first_needed_frame() for beam in self._beams])
         for index, beam in enumerate(self._beams):
             # Dropping old frames has moved the others within the buffer.
-            beam.offset, beam.num_frames = (
-                self._encoded.offsets[index],
-                self._encoded.lengths[index],
-            )
+            beam.offset = self._encoded.offsets[index]
+            beam.num_frames = self._encoded.lengths[index]
             beam.is_whole = is_last
 
         beams = self._beams
@@ -177,7 +192,11 @@ class BeamSearch:
         self._assign_table_rows()
 
     def _join(self, beams: list[Beam]) -> _Joined:
-        """Runs the joiner, in one batch, for the hypotheses of all beams that are due."""
+        """Runs the joiner in one batch for all due hypotheses, and scores their extensions.
+
+        The result has a row per hypothesis: its score after a blank, and after each label. The
+        fused language models are not included yet.
+        """
         scores_before, due_prefixes, encoder_rows = [], [], []
         for beam in beams:
             scores_before += beam.find_due(first_row=len(due_prefixes))
@@ -191,36 +210,43 @@ class BeamSearch:
         for table in self._eager_tables:
             table.catch_up(table_rows)  # runs the network for prefixes that it has not seen
 
+        num_due = len(table_rows)
         encoded = self._encoded.vectors.take(encoder_rows, axis=0)
         predicted = self._predictor.vectors.take(table_rows, axis=0)
-        if self._ratio is not None:  # in the same call, which reads the weights once
-            encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(table_rows), 1))])
+        if self._ratio is not None:
+            # The internal language model is the joiner without audio. It gets a second half of the
+            # batch, so that the weights are read only once.
+            encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (num_due, 1))])
             predicted = np.tile(predicted, (2, 1))
-        # With a ratio, the second half of the rows is the joiner's output without audio.
         all_log_probs, *extra_outputs = self._joiner(encoded=encoded, predicted=predicted)
-        log_probs = all_log_probs[: len(table_rows)]
-        for beam in beams if self._limit_untrained else ():
-            # An untrained model, whose first output is almost uniform, would emit labels without
-            # end.
-            if beam.step == 0 and label_limits.is_untrained(log_probs[beam.rows[0]]):
-                beam.limits = label_limits.UNTRAINED
+        log_probs = all_log_probs[:num_due]
+        if self._limit_untrained:
+            _limit_labels_if_untrained(beams, log_probs)
 
         prefix_scores = np.array(scores_before)
         after_blank = (prefix_scores + log_probs[:, 0]).tolist()
-        scores = (prefix_scores + self._length_reward)[:, None] + log_probs[:, 1:]
+        after_label = (prefix_scores + self._length_reward)[:, None] + log_probs[:, 1:]
         if self._ratio is not None:
             external = self._eager_tables[-1].vectors[table_rows]  # the ratio's language model
-            scores += self._ratio.gains(log_probs, external, all_log_probs[len(table_rows) :])
-        durations = [0] * len(table_rows)
+            without_audio = all_log_probs[num_due:]
+            after_label += self._ratio.gains(log_probs, external, without_audio)
+        durations = [0] * num_due
         if self._has_durations:
-            durations = self._distribute_waits(beams, extra_outputs[0][: len(table_rows)])
-        return _Joined(table_rows, log_probs, after_blank, scores, durations)
+            duration_log_probs = extra_outputs[0][:num_due]
+            durations = self._distribute_waits(beams, duration_log_probs)
+        return _Joined(table_rows, log_probs, after_blank, after_label, durations)
 
     def _distribute_waits(self, beams: list[Beam], log_probs: np.ndarray) -> list[int]:
-        """Passes each row's distribution of waits to the beams; returns its likeliest duration."""
+        """Tells the beams how many frames each due hypothesis will skip, with what probability.
+
+        `log_probs` ``[rows, durations]`` are the joiner's. A label of duration 2 leaves two frames
+        to skip, but a blank only one, since it passes a frame itself; so each gets a distribution.
+
+        Returns:
+            The likeliest duration of each row, in frames.
+        """
         if not self._all_durations:
             log_probs = timing.keep_likeliest(log_probs)
-        # `log_probs` is [rows, durations]. A wait is the number of frames that a path then skips.
         after_blank = timing.sum_by_wait(log_probs, self._waits.after_blank)
         after_label = timing.sum_by_wait(log_probs, self._waits.after_label)
         for beam in beams:
@@ -234,36 +260,30 @@ class BeamSearch:
         A prefix that a language model has not scored yet gets the upper bound 0 from it.
         """
         scores = joined.scores.copy()
-        for table in self._models if len(scores) else ():
-            scores += table.vectors.take(joined.table_rows, axis=0)[:, 1:]
+        if len(scores):
+            for table in self._models:  # weighted log probabilities; column 0 is the blank
+                scores += table.vectors.take(joined.table_rows, axis=0)[:, 1:]
         for beam in beams:
             beam.merge(scores)  # starts `candidates` with the hypotheses that emit no label
 
         # Only the few labels that reach their beam's threshold are compared one by one.
         best_of_rows = scores.max(axis=1).tolist()
         thresholds = [beam.find_threshold(best_of_rows) for beam in beams]
-        row_thresholds, owners = [math.inf] * len(scores), {}
+        _add_label_candidates(beams, thresholds, scores)
         for beam, threshold in zip(beams, thresholds, strict=True):
-            for row, place in zip(beam.rows, beam.due, strict=True):
-                row_thresholds[row], owners[row] = threshold, (beam.candidates, place)
-        (passing,) = (scores >= np.array(row_thresholds)[:, None]).ravel().nonzero()
-        # A flat index into `scores` is (row, label - 1), since the blank has no column.
-        num_columns = scores.shape[1]
-        for index, score in zip(passing.tolist(), scores.take(passing).tolist(), strict=True):
-            candidates, place = owners[index // num_columns]
-            candidates.append((-score, place, index % num_columns + 1))
-        for beam, threshold in zip(beams, thresholds, strict=True):
-            beam.select(threshold)
+            beam.select(threshold)  # keeps the best, as many as the beam is wide
 
     def _run_language_models(self, beams: list[Beam], table_rows: list[int]) -> list[Beam]:
         """Computes the missing LM scores that candidates depend on; returns the affected beams.
 
-        `table_rows` maps each joiner row to its table row.
+        Their candidates were chosen by an upper bound in place of these scores, so they must select
+        again. `table_rows` maps each joiner row to its table row.
         """
         undecided: dict[Beam, None] = {}  # an ordered set of the beams that must select again
         for table in self._lazy_tables:
             affected = [beam for beam in beams if _has_unscored_label(beam, table, table_rows)]
-            # Memory-bound: one row costs as much as all of a beam, and the others will be needed.
+            # Score all due hypotheses of these beams: reading the weights dominates the cost, and
+            # the other scores will be needed soon.
             table.catch_up([table_rows[row] for beam in affected for row in beam.rows])
             undecided |= dict.fromkeys(affected)
         return list(undecided)
@@ -282,8 +302,44 @@ class BeamSearch:
             table.append(rows, parent_rows, labels)
 
 
+def _limit_labels_if_untrained(beams: list[Beam], log_probs: np.ndarray) -> None:
+    """Tightens the label limits of each beam whose very first joiner output is almost uniform.
+
+    That shows an untrained model, which would emit labels without end.
+    """
+    for beam in beams:
+        if beam.step == 0 and label_limits.is_untrained(log_probs[beam.rows[0]]):
+            beam.limits = label_limits.UNTRAINED
+
+
+def _add_label_candidates(beams: list[Beam], thresholds: list[float], scores: np.ndarray) -> None:
+    """Appends to each beam's `candidates` the extensions by a label that reach its threshold.
+
+    `scores` ``[joiner rows, labels - 1]`` has no column for the blank, so ``scores[row, 0]`` is the
+    score of that row's hypothesis with the label 1. One array comparison serves all beams.
+    """
+    row_thresholds = [math.inf] * len(scores)  # nothing passes in the rows of other beams
+    owner_of_row = {}
+    for beam, threshold in zip(beams, thresholds, strict=True):
+        for row, place in zip(beam.rows, beam.due, strict=True):
+            row_thresholds[row] = threshold
+            owner_of_row[row] = beam, place
+    is_passing = scores >= np.array(row_thresholds)[:, None]
+    (flat_indices,) = is_passing.ravel().nonzero()
+    passing_scores = scores.take(flat_indices).tolist()
+    num_columns = scores.shape[1]
+    for flat_index, score in zip(flat_indices.tolist(), passing_scores, strict=True):
+        beam, place = owner_of_row[flat_index // num_columns]
+        label = flat_index % num_columns + 1
+        beam.candidates.append((-score, place, label))  # negated, so that the best sorts first
+
+
 def _has_unscored_label(beam: Beam, table: Table, table_rows: list[int]) -> bool:
-    """Tells whether a beam has chosen a label that a language model has not scored yet."""
+    """Tells whether a beam has chosen a label that the language model of `table` has not scored.
+
+    `find_extended` gives the joiner rows of the hypotheses that the chosen labels extend, and
+    `table_rows` maps these to table rows.
+    """
     return any(table_rows[row] in table.behind for row in beam.find_extended())
 
 

@@ -58,11 +58,15 @@ class FrontEnd(NamedTuple):
 
     def measure(self, waveforms: Iterable[np.ndarray]) -> np.ndarray:
         """Computes the mean and variance ``[2, filters]`` of log-mel energies over waveforms."""
-        sums = np.zeros((3, self.filters.shape[1]))  # of the powers 0, 1 and 2
+        num_frames = 0
+        total, squares = np.zeros(self.filters.shape[1]), np.zeros(self.filters.shape[1])
         for waveform in waveforms:
             frames = FeatureStream(self).log_mel(waveform).astype(np.float64)
-            sums += [(frames**power).sum(axis=0) for power in range(3)]
-        mean, mean_square = sums[1:] / np.maximum(sums[0], 1)
+            num_frames += len(frames)
+            total += frames.sum(axis=0)
+            squares += (frames**2).sum(axis=0)
+        mean = total / max(num_frames, 1)
+        mean_square = squares / max(num_frames, 1)
         return np.stack([mean, np.maximum(mean_square - mean**2, 0)])
 
     def save(self, path: str | os.PathLike) -> None:
@@ -82,16 +86,21 @@ class FeatureStream:
     """Computes the features of one recording in chunks of any length."""
 
     def __init__(self, front_end: FrontEnd, moments: np.ndarray | None = None):
-        """Starts with empty buffers; `moments` are a channel's, see `FrontEnd.measure`."""
+        """Starts with empty buffers, and with running statistics that hold only their prior.
+
+        `moments`, if given, are a fixed mean and variance ``[2, filters]`` to normalize by.
+        """
         self._front_end, self._moments = front_end, moments
         size = front_end.filters.shape[1]
         self._samples = np.zeros(0, np.float32)  # unprocessed, and the overlap of windows
-        # Count, sum and sum of squares of the frames so far, measured from the prior mean.
+        # Count, sum and sum of squares of the frames so far, minus the prior mean. The prior counts
+        # as `prior_frames` frames of that mean and of the prior variance.
         self._number = front_end.prior_frames
         self._total = np.zeros(size)
         self._squares = np.full(size, front_end.prior_frames * front_end.prior_variance)
-        self._known = np.zeros((0, size), np.float32)  # normalized frames that are still needed
-        self._waiting = np.zeros((0, 3 * size), np.float32)  # frames of an incomplete stack
+        self._known = np.zeros((0, size), np.float32)  # normalized frames that deltas still need
+        # Frames with their deltas and double deltas, too few to be stacked yet.
+        self._waiting = np.zeros((0, 3 * size), np.float32)
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
         """Consumes the next samples.
@@ -106,35 +115,49 @@ class FeatureStream:
         Raises:
             ValueError: if features are normalized over the whole recording and this is a part.
         """
-        front_end = self._front_end
-        if not (front_end.is_running or is_last):
+        if not (self._front_end.is_running or is_last):
             raise ValueError("`samples` must be a whole recording for this recognizer.")
         frames = self._normalize(self.log_mel(samples))
-        context = front_end.differences.shape[1] // 2
-        # Deltas need `context` frames on each side; the first and last frame are repeated.
+        frames = self._add_deltas(frames, is_last=is_last)
+        return self._stack_frames(frames, is_last=is_last)
+
+    def _add_deltas(self, frames: np.ndarray, *, is_last: bool) -> np.ndarray:
+        """Appends deltas and double deltas: ``[frames, filters] -> [ready frames, 3 * filters]``.
+
+        These are filters over time, which need `context` frames on each side. So the output lags by
+        that many frames, and `_known` buffers those that the next call needs. At the ends of the
+        recording, its first and last frame are repeated.
+        """
+        time_filters = self._front_end.differences  # [3, taps]: identity, delta, double delta
+        context = time_filters.shape[1] // 2
         if len(frames) and not len(self._known):  # the start of the recording
             frames = np.concatenate([np.repeat(frames[:1], context, axis=0), frames])
-        self._known = np.concatenate([self._known, frames])  # deltas need these frames
+        self._known = np.concatenate([self._known, frames])
         buffered = self._known
         if is_last and len(buffered):
             buffered = np.concatenate([buffered, np.repeat(buffered[-1:], context, axis=0)])
         num_ready = max(0, len(buffered) - 2 * context)
         self._known = self._known[num_ready:]
-        # [frames, filters, taps], filtered over time into [frames, 3, filters]: the features, their
-        # deltas and their second deltas.
-        windows = np.stack([buffered[k : k + num_ready] for k in range(2 * context + 1)], axis=2)
-        with_deltas = np.moveaxis(windows @ front_end.differences.T, 2, 1)
-        size = self._waiting.shape[1]
-        # Frames are stacked in groups; an incomplete group waits, or is padded at the end.
-        unstacked = np.concatenate([self._waiting, with_deltas.reshape(num_ready, size)])
+
+        shifted = [buffered[tap : tap + num_ready] for tap in range(2 * context + 1)]
+        windows = np.stack(shifted, axis=2)  # [frames, filters, taps]
+        with_deltas = np.moveaxis(windows @ time_filters.T, 2, 1)  # [frames, 3, filters]
+        return with_deltas.reshape(num_ready, 3 * buffered.shape[1])
+
+    def _stack_frames(self, frames: np.ndarray, *, is_last: bool) -> np.ndarray:
+        """Concatenates each `stack` consecutive frames into one, to lower the frame rate.
+
+        With a stack of 2, ``[5, size]`` gives ``[2, 2 * size]``, and the fifth frame waits for the
+        next call. At the end of the recording, zeros complete its stack instead.
+        """
+        stack, size = self._front_end.stack, frames.shape[1]
+        frames = np.concatenate([self._waiting, frames])
         if is_last:
-            num_padding_frames = -len(unstacked) % front_end.stack
-            unstacked = np.pad(unstacked, ((0, num_padding_frames), (0, 0)))
-        num_stacked = len(unstacked) // front_end.stack * front_end.stack
-        self._waiting = unstacked[num_stacked:]
-        return unstacked[:num_stacked].reshape(
-            num_stacked // front_end.stack, front_end.stack * size
-        )
+            num_missing = -len(frames) % stack
+            frames = np.pad(frames, ((0, num_missing), (0, 0)))
+        num_stacks = len(frames) // stack
+        self._waiting = frames[num_stacks * stack :]
+        return frames[: num_stacks * stack].reshape(num_stacks, stack * size)
 
     def log_mel(self, samples: np.ndarray) -> np.ndarray:
         """Consumes samples; returns the log-mel energies ``[frames, filters]`` of complete windows.
@@ -147,11 +170,10 @@ class FeatureStream:
         if not num_frames:
             return np.zeros((0, front_end.filters.shape[1]), np.float32)
         windows = np.lib.stride_tricks.sliding_window_view(self._samples, window)
-        # One window every `hop` samples, scaled to the range of 16-bit integers, as in Kaldi.
-        windows = (
-            np.float32(front_end.scale) * windows[: num_frames * front_end.hop : front_end.hop]
-        )
-        self._samples = self._samples[num_frames * front_end.hop :]
+        num_consumed = num_frames * front_end.hop
+        windows = windows[: num_consumed : front_end.hop]  # one every `hop` samples
+        windows = np.float32(front_end.scale) * windows  # to the range of int16, as in Kaldi
+        self._samples = self._samples[num_consumed:]
         # The Fourier transform is a matmul, with real and imaginary parts side by side.
         real, imaginary = np.split(windows @ front_end.analysis, 2, axis=1)
         energies = (real**2 + imaginary**2) @ front_end.filters

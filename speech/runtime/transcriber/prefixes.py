@@ -73,25 +73,34 @@ class Recombination:
     ) -> list[Prefix]:
         """Registers a prefix that has just emitted its last label at `place`, such as a frame.
 
+        Its rival is the best prefix so far that emitted the same last labels at that place. With a
+        context of 2 labels, "the cat" and "a cat" are rivals if both emit their "t" at frame 9.
+
         Returns:
-            The beam after recombination: if another prefix emitted the same last labels at that
-            place, the worse of the two and all its extensions are removed.
+            The `beam` without the one of the two that has the lower score, and without its
+            extensions; unchanged if there is no rival.
         """
-        labels, ancestor = [], prefix
-        while ancestor.parent is not None and len(labels) < self._context:
-            labels.append(ancestor.label)
+        last_labels, ancestor = [], prefix
+        while ancestor.parent is not None and len(last_labels) < self._context:
+            last_labels.append(ancestor.label)
             ancestor = ancestor.parent
-        key = place, *labels
-        # Without an earlier entry, the prefix is its own rival, and is registered below.
-        rival_score, rival = self._best.get(key, (score, prefix))
+        key = place, *last_labels
+        if key not in self._best:
+            self._best[key] = score, prefix
+            return beam
+
+        rival_score, rival = self._best[key]
         # A prefix does not compete with its own ancestor, or with one that has left the beam.
         if prefix.starts_with(rival) or not any(other.starts_with(rival) for other in beam):
             self._best[key] = score, prefix
             return beam
         if score > rival_score:
             self._best[key] = score, prefix
-        loser = rival if score > rival_score else prefix
-        return [other for other in beam if not other.starts_with(loser)] or beam  # never empty
+            loser = rival
+        else:
+            loser = prefix
+        survivors = [other for other in beam if not other.starts_with(loser)]
+        return survivors or beam  # never empty
 
 
 class Table:
@@ -117,11 +126,11 @@ class Table:
         self.behind: dict[int, tuple[int, int]] = {}
 
     def start(self, first: int, *others: int) -> None:
-        """Initializes rows to the empty sequence."""
+        """Fills the given table rows with the network's output and state for the empty sequence."""
         for state in self._states:
             state[first] = 0
         # Run the network once, on the start symbol 0 from a zero state, and copy the result.
-        self.append([first], [first], [0])
+        self.append(rows=[first], parents=[first], labels=[0])
         self.catch_up([first])
         for array in (self.vectors, *self._states):
             array[list(others)] = array[first]
@@ -136,7 +145,11 @@ class Table:
         self.vectors[rows] = 0  # until then; an upper bound of any log probability
 
     def catch_up(self, rows: list[int]) -> None:
-        """Runs the network on the last label of each of `rows` that `append` left pending."""
+        """Computes the outputs and states of those table `rows` that are still pending.
+
+        `behind` maps each pending row to its parent's row and its last label. One batched step of
+        the network, from the parents' states on these labels, fills them all.
+        """
         pending = [(row, *self.behind.pop(row)) for row in rows if row in self.behind]
         if not pending:
             return

@@ -67,12 +67,19 @@ class TextBias(NamedTuple):
     texts: Sequence[str]  # of each label
 
     def gains(self, state: Hashable, log_probs: np.ndarray) -> np.ndarray:
-        """Returns the labels' gains after a state, ``[labels - 1]``; -inf where not looked up."""
+        """Returns the hotword bonus of each next label of one hypothesis, ``[labels - 1]``.
+
+        `state` tells how far the hypothesis has matched any hotword. In a large vocabulary, only
+        the likeliest labels by the joiner's `log_probs` ``[labels]`` are looked up; the others get
+        -inf, which prunes them.
+        """
         labels = np.arange(1, len(log_probs))  # without the blank
         # Each lookup is a call in Python, which thousands of labels could not afford.
         if len(labels) > _BIASED_LABELS:
-            labels = labels[log_probs[1:] > log_probs.max() - _BIASED_MARGIN]
-            labels = labels[np.argsort(-log_probs[labels])[:_BIASED_LABELS]]
+            is_likely = log_probs[1:] > log_probs.max() - _BIASED_MARGIN
+            labels = labels[is_likely]
+            likeliest_first = np.argsort(-log_probs[labels])
+            labels = labels[likeliest_first[:_BIASED_LABELS]]
         gains = np.full(len(log_probs), -np.inf, np.float32)
         # `advance` returns the next state and the bonus.
         gains[labels] = [self.advance(state, self.texts[label])[1] for label in labels.tolist()]

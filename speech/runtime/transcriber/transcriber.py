@@ -220,7 +220,7 @@ class Transcriber:
         return [next(encoded) if len(frames) else no_frames for frames in features]
 
     def _extract(self, waveform: np.ndarray, moments: np.ndarray | None) -> np.ndarray:
-        """Returns the features of a whole utterance."""
+        """Returns the features of a whole utterance, normalized by `moments` if they are given."""
         extractor = self.front_end.stream()
         if moments is not None:
             extractor = FeatureStream(cast(FrontEnd, self.front_end), moments)
@@ -269,7 +269,7 @@ class Transcriber:
 
     @blas.single_threaded()
     def align(self, blocks: Iterable[np.ndarray], text: str) -> list[Word] | None:
-        """The words of a known text with the times at which they are emitted.
+        """Returns the words of a known text with their times and confidences (forced alignment).
 
         Args:
             blocks: the samples of a recording in order, ``[samples]`` each.
@@ -278,30 +278,39 @@ class Transcriber:
         Returns:
             None if the text does not fit the recording.
         """
-        labels, seconds = self.vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
-        chunks = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
-        # Normalizing per side takes a first pass over all chunks, for their moments.
-        chunks, chunks_for_moments = (
-            itertools.tee(chunks) if self.normalizes_by_side else (chunks, ())
-        )
-        moments = self.measure_side(chunk for _, chunk in chunks_for_moments)
-        encoded_chunks, frame_times = [], []
-        for first_sample, chunk in chunks:
-            encoded_chunks.append(self.encode(chunk, moments))
-            frame_times += [
-                first_sample / self.sample_rate + seconds * n
-                for n in range(len(encoded_chunks[-1]))
-            ]
-        # `predicted` has the predictor's vector before each label, and one after the last.
-        encoded, predicted = np.concatenate(encoded_chunks), forced.predict(self._predictor, labels)
-        fits = len(labels) <= _MAX_CHARACTERS_PER_SECOND * seconds * len(encoded)
+        labels = self.vocabulary.encode(text).tolist()
+        frame_seconds = self.manifest["frame_seconds"]
+        encoded, frame_times = self._encode_in_chunks(blocks)
+        predicted = forced.predict(self._predictor, labels)  # before each label, and after the last
+        if len(labels) > _MAX_CHARACTERS_PER_SECOND * frame_seconds * len(encoded):
+            return None
         # The frame at which the likeliest alignment emits each label.
-        frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
+        frames = forced.align(self._joiner, encoded, predicted, labels)
         if frames is None:
             return None
         log_probs = self._score_labels(encoded[frames], predicted[:-1], labels)
         label_times = np.take(frame_times, frames).tolist()
-        return join_words([*zip(text, label_times, strict=True)], seconds, log_probs)
+        timed_characters = list(zip(text, label_times, strict=True))
+        return join_words(timed_characters, frame_seconds, log_probs)
+
+    def _encode_in_chunks(self, blocks: Iterable[np.ndarray]) -> tuple[np.ndarray, list[float]]:
+        """Encodes a recording of any length, given as blocks of samples, cut at its pauses.
+
+        Returns the encoder vectors ``[frames, E]``, and the time of each frame in seconds.
+        """
+        frame_seconds = self.manifest["frame_seconds"]
+        chunks = pauses.split(blocks, self.sample_rate, max_seconds=self.longest_seconds)
+        moments = None
+        if self.normalizes_by_side:  # the moments take a pass of their own over all chunks
+            chunks, first_pass = itertools.tee(chunks)
+            moments = self.measure_side(chunk for _, chunk in first_pass)
+        encoded_chunks, frame_times = [], []
+        for first_sample, chunk in chunks:
+            encoded = self.encode(chunk, moments)
+            encoded_chunks.append(encoded)
+            start_seconds = first_sample / self.sample_rate
+            frame_times += [start_seconds + frame_seconds * frame for frame in range(len(encoded))]
+        return np.concatenate(encoded_chunks), frame_times
 
     def _score_labels(
         self, encoded: np.ndarray, predicted: np.ndarray, labels: list[int]
@@ -366,21 +375,22 @@ class Stream:
     def __init__(self, transcriber: Transcriber, search: Search, part_seconds: float):
         """Starts the features, encoder and search, which advance `part_seconds` at a time."""
         manifest = transcriber.manifest
-        group = manifest["reduction"]  # feature frames per encoder frame
         frames_per_part = round(part_seconds / manifest["frame_seconds"])
         if frames_per_part < 1:
             raise ValueError(
                 f"`part_seconds` must be at least {manifest['frame_seconds']:g}, got "
                 f"{part_seconds}."
             )
-        # `_group` and `_part` count feature frames, before the encoder's time reduction.
-        self._transcriber, self._group, self._part = transcriber, group, frames_per_part * group
+        self._transcriber = transcriber
+        self._group = manifest["reduction"]  # feature frames per encoder frame
+        self._part = frames_per_part * self._group  # feature frames per step
         self._features = transcriber.front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
         self._search = transcriber.start(search)
-        # The first chunk also fills each layer's look-ahead buffer.
-        self._waiting = group * manifest["encoder_layers"] * manifest["lookahead"]
-        self._frames = self._features.feed(np.zeros(0, np.float32))  # not encoded yet
+        # The first step reads this many more feature frames, to fill each layer's look-ahead.
+        self._waiting = self._group * manifest["encoder_layers"] * manifest["lookahead"]
+        # The features that are not encoded yet. Feeding no samples gives an empty [0, size].
+        self._frames = self._features.feed(np.zeros(0, np.float32))
 
     @blas.single_threaded()
     def feed(self, samples: np.ndarray) -> Transcript:
