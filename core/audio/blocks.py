@@ -1,4 +1,8 @@
-"""Open recordings, which are read in blocks: those of libsndfile, and those made of parts."""
+"""Reads open recordings in blocks ``[frames, channels]``; a frame is one sample of each channel.
+
+An open recording is a `soundfile.SoundFile`, a `Joined` of several separately decoded parts, such
+as concatenated files, or a `Window` that buffers a recording that cannot seek.
+"""
 
 import collections
 import dataclasses
@@ -25,7 +29,7 @@ class Sequential(soundfile.SoundFile):
     """A recording read front to back, for sources that cannot seek or have no known length."""
 
     def seekable(self) -> bool:
-        """Returns False."""
+        """Returns False, which keeps soundfile from seeking after each read."""
         return False
 
 
@@ -71,25 +75,31 @@ class Joined:
         return sum(round(part.frames * rate / part.samplerate) for part in self.parts)
 
     def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
-        """Yields blocks ``[frames, channels]`` of about `size` frames, from frame `first` on."""
+        """Yields blocks ``[frames, channels]`` of about `size` frames, from frame `first` on.
+
+        All parts are converted to the common sample rate and channel count. For parts of 100 and 50
+        frames, `first` = 120 skips the first part, and reads the second from its frame 20.
+        """
         rate, channels = self.samplerate, self.channels
-        to_skip = first  # frames that are still to be passed over
+        frames_to_skip = first
         for part in self.parts:
-            # A part that is resampled or of unknown length is decoded from its start, and the loop
-            # below drops the frames to skip. Any other part seeks, or is skipped entirely.
-            if part.samplerate != rate:
-                source_blocks = part.read(0, max(1, size * part.samplerate // rate))
-                blocks = resample(self.path, source_blocks, part.samplerate, rate)
-            elif part.frames >= MOST_FRAMES:
+            if part.samplerate != rate:  # It cannot seek, since the resampler has a state.
+                size_at_part_rate = max(1, size * part.samplerate // rate)
+                blocks = resample(self.path, part.read(0, size_at_part_rate), part.samplerate, rate)
+            elif part.frames >= MOST_FRAMES:  # It cannot seek, since its length is unknown.
                 blocks = part.read(0, size)
-            elif to_skip < part.frames:
-                blocks, to_skip = part.read(to_skip, size), 0
-            else:
-                blocks, to_skip = (), to_skip - part.frames
-            for block in blocks:
-                block, to_skip = block[to_skip:], max(0, to_skip - len(block))
+            elif frames_to_skip < part.frames:
+                blocks = part.read(frames_to_skip, size)
+                frames_to_skip = 0
+            else:  # The whole part lies before `first`.
+                frames_to_skip -= part.frames
+                continue
+            for decoded in blocks:
+                block = decoded[frames_to_skip:]  # in place of a seek
+                frames_to_skip = max(0, frames_to_skip - len(decoded))
                 if part.channels != channels:
-                    block = block.mean(axis=1, keepdims=True).repeat(channels, axis=1)
+                    mono = block.mean(axis=1, keepdims=True)
+                    block = mono.repeat(channels, axis=1)
                 yield block
 
 
@@ -107,17 +117,17 @@ class Window:
         self.format: str = file.format
         self.subtype: str = file.subtype
         self._blocks = read_blocks(file, 0, None)
-        self._kept: collections.deque[np.ndarray] = collections.deque()
-        self._start = self._end = 0  # the frames of the kept blocks
-        self._error: Exception | None = None  # which ended the decoding
+        self._kept: collections.deque[np.ndarray] = collections.deque()  # the buffered blocks
+        self._start = self._end = 0  # The buffer holds the frames from `_start` to before `_end`.
+        self._error: Exception | None = None  # raised once a read has used up the buffer
 
     def read_from(self, first: int, size: int) -> Iterator[np.ndarray]:
-        """Yields blocks ``[frames, channels]`` from frame `first` on; `size` is ignored."""
-        # Drop the blocks that end by `first`, since no later read starts before it.
-        while self._kept or self._decode():
-            if self._start + len(self._kept[0]) > first:
-                break
-            self._start += len(self._kept.popleft())
+        """Yields blocks ``[frames, channels]`` from frame `first` on; `size` is ignored.
+
+        Buffered blocks come first, and further ones are decoded on demand. They stay buffered,
+        since the next read may overlap this one. If decoding failed, its error is raised last.
+        """
+        self._discard_before(first)
         index = 0
         while index < len(self._kept) or self._decode():
             offset = first - self._start if index == 0 else 0
@@ -135,6 +145,15 @@ class Window:
     def close(self) -> None:
         """Ends the decoding."""
         self._blocks.close()
+
+    def _discard_before(self, frame: int) -> None:
+        """Discards blocks, decoding more as needed, until the oldest buffered one holds `frame`."""
+        while self._kept or self._decode():
+            oldest_end = self._start + len(self._kept[0])
+            if oldest_end > frame:
+                break
+            self._kept.popleft()
+            self._start = oldest_end
 
     def _decode(self) -> bool:
         """Decodes and buffers one more block; returns False at the end or after an error."""

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 FFMPEG = "FFMPEG"  # the `format` of the recordings that it decodes
 _NEGLIGIBLE_SECONDS = 0.2  # two of the longest frames of MP3, by which its lengths may differ
-_MPEG_FORMAT_TAGS = (b"\x50\0", b"\x55\0")  # in the first chunk of WAV
+_MPEG_FORMAT_TAGS = (b"\x50\0", b"\x55\0")  # the codec IDs of MPEG audio in a WAV header
 _HEAD_BYTES = 22  # up to the end of that tag
 
 
@@ -66,8 +66,9 @@ def open_audio(
         path: a file of any format that libsndfile or FFmpeg reads.
         audio_stream: the audio stream (track), counted from 1. By default it is the one that
             players choose, and a notice is logged if there are others.
-        is_upload: whether the file comes from a stranger, and must have a usual format.
-        whole: False reads as releases up to 0.6.0 did, which took libsndfile's word for the end.
+        is_upload: whether the file is untrusted, in which case FFmpeg accepts only common formats.
+        whole: False stops where libsndfile does, such as after the first of concatenated files.
+            Releases up to 0.6.0 did so, and their resumed training runs need the same samples.
 
     Yields:
         The open file, for `read_blocks`.
@@ -95,8 +96,9 @@ def open_audio(
         if file is None:
             file = _open_media(path, source, audio_stream, is_upload=is_upload, whole=whole)
         elif file.format == "OGG" and audio_stream is None:
-            with path.open("rb") as pages:
-                streams.log_unread(path, ogg_chains.count_audio_streams(pages), 1)
+            # libsndfile reads the first audio stream; tell the user if there are others.
+            with path.open("rb") as ogg_file:
+                streams.log_unread(path, ogg_chains.count_audio_streams(ogg_file), 1)
         yield file
 
 
@@ -127,37 +129,47 @@ def needs_ffmpeg(path: pathlib.Path) -> bool:
 
 
 def may_end_early(path: pathlib.Path) -> bool:
-    """Whether, judging by its first bytes, `whole=False` may read only part of a file.
+    """Whether libsndfile alone may stop before the end of a file, judging by its first bytes.
 
-    That is so for MP3, and for WAV and AIFF of another size than they declare. Joined files of
-    other formats, such as FLAC, do not show it there.
+    That is so for MP3, and for WAV and AIFF files whose size differs from the declared one.
+    Concatenated files of other formats, such as FLAC, cannot be detected this way.
     """
     try:
         with path.open("rb") as source:
-            head, size = source.read(_HEAD_BYTES), source.seek(0, os.SEEK_END)
+            head = source.read(_HEAD_BYTES)
+            file_size = source.seek(0, os.SEEK_END)
             if path.suffix.lower() == ".mp3" or mp3.is_at_start(source):
                 return True
     except OSError:  # It is reported later, when the audio is read.
         return False
     # A WAV file may wrap MP3 frames, which the format tag in its first chunk shows.
     is_mpeg_in_wave = head[12:16] == b"fmt " and head[20:22] in _MPEG_FORMAT_TAGS
-    return is_mpeg_in_wave or joined_files.read_size(head) not in (None, size)
+    declared_size = joined_files.read_size(head)
+    has_wrong_size = declared_size is not None and declared_size != file_size
+    return is_mpeg_in_wave or has_wrong_size
 
 
 def _open_to_the_end(
     path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
 ) -> OpenRecording:
-    """Opens a format that libsndfile supports, including any concatenated files, to its end."""
-    # MP3 comes first, since its decoder complains on standard error as it opens joined files.
+    """Opens a format that libsndfile supports, so that all of its audio is read.
+
+    libsndfile alone would stop after the first of concatenated files, and misjudges the length of
+    MP3. `_open_mp3` avoids both, but returns None if it finds no frames; libsndfile is then used
+    after all. The caller's `stack` closes what is opened here.
+    """
+    # Plain MP3 is tested first, since libsndfile prints complaints when it opens joined MP3 files.
     if mp3.is_at_start(source) and (recording := _open_mp3(path, source)):
         return recording
+
     spans = joined_files.split(path, source)
-    if len(spans) > 1:
-        with _open_span(source, spans[0]) as first:
-            if _is_mpeg(first) and (recording := _open_mp3(path, source)):
+    if len(spans) > 1:  # concatenated files
+        with _open_span(source, spans[0]) as first_file:
+            if _is_mpeg(first_file) and (recording := _open_mp3(path, source)):
                 return recording
             parts = _open_parts(path, spans, functools.partial(_as_part, path, source))
-            return Joined(path, parts, first.format, first.subtype)
+            return Joined(path, parts, first_file.format, first_file.subtype)
+
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
     if _is_mpeg(file):  # MP3 inside WAV, after other bytes, or with a free-format bit rate
         return _open_mp3(path, source) or stack.enter_context(Sequential(as_bytes(path)))
@@ -168,21 +180,27 @@ def _open_to_the_end(
 def _open_like_release_0_6(
     path: pathlib.Path, source: BinaryIO, stack: contextlib.ExitStack
 ) -> OpenRecording:
-    """Opens a file like releases up to 0.6.0, up to libsndfile's end; warns if more follows."""
+    """Opens a file only as far as libsndfile reads it; warns if more audio follows.
+
+    Releases up to 0.6.0 read files this way, and a training run that one of them began must see the
+    same samples when it is resumed.
+    """
     file = stack.enter_context(soundfile.SoundFile(as_bytes(path)))
-    if file.format == "RF64" and file.frames == 0:  # A training run may have skipped it as empty.
+    if file.format == "RF64" and file.frames == 0:  # Those releases did not repair this header.
         return file
     file = _mend(path, source, file, stack)
-    if _is_mpeg(file) or len(joined_files.split(path, source)) > 1:
-        complete = _open_to_the_end(path, source, stack)
-        if file.format == "OGG":  # Those releases read all streams of a chained file.
-            return complete
-        seconds = file.frames / file.samplerate
-        if complete.frames / complete.samplerate > seconds + _NEGLIGIBLE_SECONDS:
-            _warn(
-                path,
-                f"is read only up to {seconds:.1f} s, as when this run began; a new run reads all",
-            )
+    may_have_more = _is_mpeg(file) or len(joined_files.split(path, source)) > 1
+    if not may_have_more:
+        return file
+    complete = _open_to_the_end(path, source, stack)
+    if file.format == "OGG":  # Those releases did read concatenated Ogg files to the end.
+        return complete
+    seconds = file.frames / file.samplerate
+    complete_seconds = complete.frames / complete.samplerate
+    if complete_seconds > seconds + _NEGLIGIBLE_SECONDS:
+        _warn(
+            path, f"is read only up to {seconds:.1f} s, as when this run began; a new run reads all"
+        )
     return file
 
 
@@ -206,7 +224,11 @@ def _open_mp3(path: pathlib.Path, source: BinaryIO) -> Joined | None:
 def _mend(
     path: pathlib.Path, source: BinaryIO, file: soundfile.SoundFile, stack: contextlib.ExitStack
 ) -> soundfile.SoundFile:
-    """Reopens a file whose header has no length or that cannot seek; reports truncation."""
+    """Returns `file`, or reopens it if libsndfile could not read it as it is; reports truncation.
+
+    A length of zero is repaired from the file size. A recording of unknown length, or one that
+    cannot seek, is reopened to be read front to back. `stack` closes the reopened file.
+    """
     _report_truncation(path, source, file)
     if file.frames == 0:
         # `_open_span` fills in the length that the header lacks.
@@ -220,8 +242,12 @@ def _mend(
 def _open_media(
     path: pathlib.Path, source: BinaryIO, audio_stream: int | None, *, is_upload: bool, whole: bool
 ) -> Joined:
-    """Opens with FFmpeg a format or an audio stream that libsndfile does not read."""
-    # A NIST SPHERE file that libsndfile has rejected gets advice on how to convert it.
+    """Opens with FFmpeg a format or an audio stream that libsndfile does not read.
+
+    Each of the concatenated files becomes one part of the result. The options are as in
+    `open_audio`: `audio_stream` is the track, counted from 1, and `is_upload` marks untrusted data.
+    """
+    # If this is NIST SPHERE, a format of speech corpora, tell the user how to convert it.
     if remedy := sphere.find_remedy(path):
         raise AudioError(f"{path}: not readable as audio: {remedy}.")
     spans = joined_files.split(path, source)
@@ -230,12 +256,13 @@ def _open_media(
         spans = spans[:1]
     # Cached, since the first file is needed twice: for its streams, and as a part.
     open_span = functools.cache(functools.partial(_read_header, path, source, is_upload=is_upload))
-    first = open_span(spans[0])
-    number = first.default_stream if audio_stream is None else audio_stream
-    parts = _open_parts(path, spans, lambda span: open_span(span).as_part(number))
-    if audio_stream is None:
-        streams.log_unread(path, first.num_streams, number)
-    # The subtype is nominal: it keeps `reading.convert` from inferring a scale, as for float files.
+    first_file = open_span(spans[0])
+    chosen_stream = first_file.default_stream if audio_stream is None else audio_stream
+    parts = _open_parts(path, spans, lambda span: open_span(span).as_part(chosen_stream))
+    if audio_stream is None:  # The user did not choose, and may not know of the other streams.
+        streams.log_unread(path, first_file.num_streams, chosen_stream)
+    # Claim an integer subtype: for a float one, `reading.convert` would decode the file twice, to
+    # check that its samples are scaled to [-1, 1].
     return Joined(path, parts, FFMPEG, "PCM_16")
 
 

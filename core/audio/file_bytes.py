@@ -37,8 +37,9 @@ class Spliced(io.BytesIO):
         self._position = 0
 
     def seek(self, offset: int, whence: int = 0) -> int:
-        """See `io.IOBase.seek`."""
-        self._position = max(0, offset + (0, self._position, self._size)[whence])
+        """Moves to `offset` from the start (`whence` 0), the position (1) or the end (2)."""
+        origin = (0, self._position, self._size)[whence]
+        self._position = max(0, origin + offset)
         return self._position
 
     def tell(self) -> int:
@@ -46,23 +47,28 @@ class Spliced(io.BytesIO):
         return self._position
 
     def read(self, size: int | None = -1) -> bytes:
-        """Reads across the pieces; see `io.BufferedIOBase.read`."""
+        """Reads up to `size` bytes of the virtual file; None or a negative size reads to its end.
+
+        With the pieces ``[range(100, 104), b"ab"]``, reading 3 bytes at position 2 gives bytes 102
+        and 103 of the source, and then ``b"a"``.
+        """
         end = self._size if size is None or size < 0 else min(self._position + size, self._size)
-        # The last of `_starts` is where the pieces end. Only a seek leads beyond it.
-        if self._position > self._starts[-1]:
+        pieces_end = self._starts[-1]  # `_starts` has each piece's position, and then their end.
+        if self._position > pieces_end:  # after a seek into the padding up to `claimed_size`
             zeros = bytes(max(0, end - self._position))
             self._position += len(zeros)
             return zeros
         chunks = []
-        while self._position < min(end, self._starts[-1]):
-            index = bisect.bisect_right(self._starts, self._position) - 1
-            start = self._starts[index]
-            wanted = self._pieces[index][self._position - start : end - start]
+        while self._position < min(end, pieces_end):
+            index = bisect.bisect_right(self._starts, self._position) - 1  # of the current piece
+            piece, piece_start = self._pieces[index], self._starts[index]
+            wanted = piece[self._position - piece_start : end - piece_start]
             self._position += len(wanted)
             if isinstance(wanted, range):
                 self._source.seek(wanted.start)
-                wanted = self._source.read(len(wanted))
-            chunks.append(wanted)
+                chunks.append(self._source.read(len(wanted)))
+            else:
+                chunks.append(wanted)
         return b"".join(chunks)
 
     def readinto(self, buffer: Any) -> int:
@@ -112,17 +118,23 @@ def skip_tags(source: BinaryIO) -> BinaryIO:
 
 
 def measure_tag(head: bytes) -> int:
-    """Returns the size of the ID3 or APE tag with which 32 bytes begin; 0 if there is none."""
-    if head.startswith(b"ID3") and len(head) >= 10 and max(head[6:10]) < 0x80:
-        # ID3v2 stores its size in four bytes of 7 bits each.
-        size = sum(byte << 7 * (3 - place) for place, byte in enumerate(head[6:10]))
-        has_footer = bool(head[5] & 0x10)
-        # That size excludes the header and the optional footer, of 10 bytes each.
-        return 10 + size + 10 * has_footer
+    """Returns the size in bytes of the ID3 or APE metadata tag that `head` begins, or else 0.
+
+    `head` is the next 32 bytes of a file. Callers use the size to skip the tag.
+    """
+    if head.startswith(b"ID3") and len(head) >= 10 and max(head[6:10]) < 0x80:  # ID3v2
+        # The size is big-endian, with 7 bits in each byte. It excludes the header and the footer.
+        content_size = head[6] << 21 | head[7] << 14 | head[8] << 7 | head[9]
+        has_footer = head[5] & 0x10
+        header_size, footer_size = 10, (10 if has_footer else 0)
+        return header_size + content_size + footer_size
     if head.startswith(b"TAG"):  # ID3v1, which has a fixed size
         return 128
     if head.startswith(b"APETAGEX") and len(head) >= 32:
-        is_header = bool(head[23] & 0x20)  # otherwise it is the footer, which ends the tag
-        # Header and footer have 32 bytes each. The stored size counts all but the header.
-        return 32 + is_header * int.from_bytes(head[12:16], "little")
+        # An APE tag's header and footer look alike, and have 32 bytes each.
+        is_header = head[23] & 0x20
+        if not is_header:
+            return 32  # The tag ends with this footer.
+        size_after_header = int.from_bytes(head[12:16], "little")
+        return 32 + size_after_header
     return 0

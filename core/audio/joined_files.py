@@ -95,9 +95,11 @@ def _find_starts(content: mmap.mmap, signature: re.Pattern[bytes]) -> list[int]:
 
 
 def _skip_declared(content: mmap.mmap, start: int, signature: re.Pattern[bytes]) -> int:
-    """Returns where to search for the next file: after this one if its declared size is right.
+    """Returns the offset at which to search for the file that follows the one at `start`.
 
-    Otherwise the search continues at this file's second byte.
+    A WAV or AIFF file is skipped whole, so that a signature within it is not taken for a new file.
+    Its declared size is trusted only if it leads to the end or to another signature. Otherwise, and
+    for formats that declare no size, the search continues at the next byte.
     """
     if size := read_size(content[start : start + 8]):
         end = start + size

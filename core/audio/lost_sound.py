@@ -1,7 +1,7 @@
-"""Reports that some of a recording's sound is missing from its file, as when it is cut off.
+"""Reports that some of a recording's audio is missing from its file, as when it is truncated.
 
-Whoever transcribes the file gets a warning, and the sound that is left. Whoever pairs it with a
-transcript collects the reports instead, since the text may have words that the sound has lost.
+For transcription, a warning suffices, and the remaining audio is used. Code that prepares training
+data collects the reports instead, since the transcript may have words that the audio lacks.
 """
 
 import contextlib

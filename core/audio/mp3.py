@@ -119,6 +119,7 @@ def describe_stray_bytes(layout: Layout) -> str | None:
 def describe_cut(layout: Layout) -> str | None:
     """Describes where a file is truncated; None if it has all the frames that it declares."""
     present = sum(len(stream.starts) for stream in layout.streams)
+    # `starts` has one entry per frame found; `declared` is the count in the Xing header, or 0.
     missing = [stream.declared - len(stream.starts) for stream in layout.streams]
     lost = sum(count for count in missing if count > _COUNT_TOLERANCE)
     return f"is cut off after {100 * present // (present + lost)}%" if lost else None
@@ -126,21 +127,22 @@ def describe_cut(layout: Layout) -> str | None:
 
 def as_part(source: BinaryIO, stream: Stream) -> Part:
     """Wraps an MP3 stream as a `Part` that can be read from any sample on."""
-    kind, count = stream.kind, len(stream.starts)
-    length = count * kind.samples
+    kind, num_frames = stream.kind, len(stream.starts)
+    num_samples = num_frames * kind.samples
     if _has_valid_count(stream):
+        # The decoder's length excludes the encoder's delay and padding, which the header states.
         with _open(source, stream, 0) as file:
-            length = min(length, file.frames)  # without the encoder's delay and padding
+            num_samples = min(num_samples, file.frames)
 
     def read(first: int, size: int) -> Iterator[np.ndarray]:
         """Yields blocks of `size` samples, from the sample `first` to the end of the stream."""
         # Decoding starts some MPEG frames earlier, to fill the reservoir.
         first_frame = max(0, first // kind.samples - _WARM_UP_FRAMES)
-        skipped = first_frame * kind.samples
+        offset = first_frame * kind.samples  # The decoder counts its samples from here.
         with _open(source, stream, first_frame) as file:
-            yield from read_blocks(file, first - skipped, length - skipped, size)
+            yield from read_blocks(file, first - offset, num_samples - offset, size)
 
-    return Part(kind.sample_rate, kind.channels, length, read)
+    return Part(kind.sample_rate, kind.channels, num_samples, read)
 
 
 def _has_valid_count(stream: Stream) -> bool:
@@ -149,34 +151,47 @@ def _has_valid_count(stream: Stream) -> bool:
 
 
 def _open(source: BinaryIO, stream: Stream, first_frame: int) -> Sequential:
-    """Starts a decoder at a frame of a stream."""
+    """Opens a decoder on a virtual file that holds a stream's frames from `first_frame` on."""
     # Silent copies replace the first frames, whose data lie in frames that the decoder never sees.
     muted = _mute_incomplete(source, stream, first_frame)
-    starts = np.asarray(stream.starts)[first_frame + len(muted) :]
-    ends = np.asarray(stream.ends)[first_frame + len(muted) :]
-    # Frames that are adjacent in the file become one byte range.
-    is_break = starts[1:] != ends[:-1]
-    runs = zip(starts[np.append(True, is_break)], ends[np.append(is_break, True)], strict=True)
-    pieces = [*muted, *(range(start, end) for start, end in runs)]
+    pieces = [*muted, *_merge_frame_ranges(stream, first_frame + len(muted))]
     if _has_valid_count(stream):
         # With the header in front, the decoder drops the encoder's delay wherever it starts.
         return Sequential(Spliced(source, [_xing_without_size(source, stream.xing), *pieces]))
-    # libsndfile estimates the length from the file size and the first frame. With this inflated
-    # size, the estimate is never too short.
-    return Sequential(Spliced(source, pieces, claimed_size=2 * len(stream.starts) * _LARGEST_FRAME))
+    # Without a header, libsndfile estimates the length from the file size and the first frame, and
+    # stops there. With this inflated size, the estimate is never too short.
+    inflated_size = 2 * len(stream.starts) * _LARGEST_FRAME
+    return Sequential(Spliced(source, pieces, claimed_size=inflated_size))
+
+
+def _merge_frame_ranges(stream: Stream, first_frame: int) -> list[range]:
+    """Returns the byte ranges of the frames from `first_frame` on, with adjacent ones merged.
+
+    Frames at bytes 0-100, 100-200 and 250-350 give ``[range(0, 200), range(250, 350)]``.
+    """
+    starts = np.asarray(stream.starts)[first_frame:]
+    ends = np.asarray(stream.ends)[first_frame:]
+    is_gap = starts[1:] != ends[:-1]  # between each frame and the next
+    merged_starts = starts[np.append(True, is_gap)]  # the first frame, and those after a gap
+    merged_ends = ends[np.append(is_gap, True)]  # those before a gap, and the last frame
+    return [range(start, end) for start, end in zip(merged_starts, merged_ends, strict=True)]
 
 
 def _mute_incomplete(source: BinaryIO, stream: Stream, first_frame: int) -> list[bytes]:
-    """Rewrites the leading frames whose data begin before `first_frame` as silent ones.
+    """Returns silent replacements for the frames from `first_frame` on that cannot be decoded.
 
-    The decoder would silence them too, but drop their reservoir, and complain of the next frames.
+    A frame is a header, side information and data. The side information begins with a back pointer,
+    `main_data_begin`: how many data bytes of earlier frames it uses. If `first_frame` points 200
+    bytes back, a decoder that starts there lacks them. It would play silence, but also discard the
+    frame's own data, which the next frames need. A replacement is silent and keeps those data.
     """
-    muted, reservoir = [], 0  # in bytes
+    muted: list[bytes] = []
     if stream.kind.layer != 3:  # Only layer 3 has a bit reservoir.
         return muted
-    # A frame's side information starts with the pointer `main_data_begin`: how many bytes earlier
-    # its data begin. It has 9 bits in MPEG-1, whose frames have 1152 samples, and else 8.
-    pointer_bits = 9 if stream.kind.samples == 1152 else 8
+    is_mpeg1 = stream.kind.samples == 1152
+    pointer_bits = 9 if is_mpeg1 else 8
+    pointer_shift = 16 - pointer_bits  # The pointer is the high bits of a 16-bit word.
+    reservoir_bytes = 0  # the data in the frames so far
     for index in range(first_frame, len(stream.starts) - 1):
         source.seek(stream.starts[index])
         frame = source.read(stream.ends[index] - stream.starts[index])
@@ -184,69 +199,82 @@ def _mute_incomplete(source: BinaryIO, stream: Stream, first_frame: int) -> list
         assert header is not None
         checksum_bytes = 0 if frame[1] & 0b1 else 2  # A cleared protection bit announces a CRC.
         side_start, side_end = 4 + checksum_bytes, header.data_offset + checksum_bytes
-        pointer = int.from_bytes(frame[side_start : side_start + 2], "big") >> 16 - pointer_bits
-        if pointer <= reservoir:  # The frames so far hold this frame's data.
+        pointer = int.from_bytes(frame[side_start : side_start + 2], "big") >> pointer_shift
+        if pointer <= reservoir_bytes:  # This frame can be decoded, and so can all later ones.
             break
-        # Side information that is all zeros, except for a pointer to the reservoir so far.
-        new_pointer = (reservoir << 16 - pointer_bits).to_bytes(2, "big")
-        side = new_pointer.ljust(side_end - side_start, b"\0")
-        muted.append(frame[:side_start] + side + frame[side_end:])
-        reservoir += max(0, len(frame) - side_end)
+        # Side information of all zeros means silence. Its pointer keeps the reservoir alive.
+        new_pointer = (reservoir_bytes << pointer_shift).to_bytes(2, "big")
+        silent_side = new_pointer.ljust(side_end - side_start, b"\0")
+        muted.append(frame[:side_start] + silent_side + frame[side_end:])
+        reservoir_bytes += max(0, len(frame) - side_end)
     return muted
 
 
 def _xing_without_size(source: BinaryIO, xing: range) -> bytes:
-    """Reads a Xing header, and takes out its count of bytes, which the decoder would check."""
+    """Returns the Xing header frame at the byte range `xing`, without its count of bytes.
+
+    The decoder would compare that count with the size of the virtual file, which may hold only some
+    of the frames. The header's fields have 4 bytes each: "Xing", flags, frame count, byte count.
+    """
     source.seek(xing.start)
     frame = source.read(len(xing))
     header = _parse(frame[:4])
     assert header is not None
-    # "Xing" is followed by 4 bytes each of flags, frame count and byte count. The result clears the
-    # flag of the byte count, omits that field, and is padded to the frame's former size.
-    flags = header.data_offset + 7  # its lowest bits announce the counts of frames and of bytes
-    if not frame[flags] & 0b10:
+    flags_at = header.data_offset + 7  # the last byte of the flags
+    byte_count_at = header.data_offset + 12
+    byte_count_flag = 0b10
+    if not frame[flags_at] & byte_count_flag:
         return frame
-    frame_count, rest = frame[flags + 1 : flags + 5], frame[flags + 9 :]
-    return frame[:flags] + bytes([frame[flags] & ~0b10]) + frame_count + rest + bytes(4)
+    new_flags = bytes([frame[flags_at] & ~byte_count_flag])
+    frame_count = frame[flags_at + 1 : byte_count_at]
+    later_fields = frame[byte_count_at + 4 :]
+    padding = bytes(4)  # keeps the size of the frame
+    return frame[:flags_at] + new_flags + frame_count + later_fields + padding
 
 
 def _find_layout(content: mmap.mmap) -> Layout:
     """Scans a file for MPEG frames and groups them into streams, skipping tags and stray bytes."""
     streams: list[Stream] = []
     position, stray_bytes = 0, 0
-    kind = None  # of the last frame, if nothing but tags has come since
+    previous_kind = None  # the format of the last frame, if nothing but tags has come since
     while position < len(content):
         header = _parse(content[position : position + 4])
         # Other bytes can look like a header, so it must continue the last frames or begin a series.
-        if header and (header.kind == kind or _starts_frame_sequence(content, position)):
-            if position + header.size > len(content):
+        if header and (header.kind == previous_kind or _starts_frame_sequence(content, position)):
+            if position + header.size > len(content):  # The last frame is truncated.
                 break
             _add_frame(streams, content, position, header)
-            position, kind = position + header.size, header.kind
-        elif size := measure_tag(content[position : position + 32]):
-            position = _skip_zeros(content, position + size)
-        elif _skip_zeros(content, position) == len(content):
+            position += header.size
+            previous_kind = header.kind
+        elif tag_size := measure_tag(content[position : position + 32]):
+            position = _skip_zeros(content, position + tag_size)
+        elif _skip_zeros(content, position) == len(content):  # Only padding is left.
             break
-        else:
-            # Unknown bytes: resume at the next possible frame or tag. They count as stray only
-            # after the first frame.
+        else:  # Unknown bytes: resume at the next possible frame or tag.
             found = _SYNC_OR_TAG.search(content, _skip_zeros(content, position + 1))
-            end = found.start() if found else len(content)
-            stray_bytes += end - position if streams else 0
-            position, kind = end, None
-    # Fewer frames hold less than the decoder's delay, or it does not take them for a stream.
-    return Layout([stream for stream in streams if len(stream.starts) > 1], stray_bytes)
+            resume_at = found.start() if found else len(content)
+            if streams:  # Bytes before the first frame are no damage; they may be a WAV header.
+                stray_bytes += resume_at - position
+            position = resume_at
+            previous_kind = None
+    # A single frame holds less than the decoder's delay, or the decoder does not recognize it.
+    decodable = [stream for stream in streams if len(stream.starts) > 1]
+    return Layout(decodable, stray_bytes)
 
 
 def _add_frame(streams: list[Stream], content: mmap.mmap, start: int, header: _Header) -> None:
-    """Appends a frame to the last stream, or begins a new one with it."""
+    """Records the byte range of the frame at `start` in the last of `streams`, or in a new one.
+
+    A new stream begins where the format changes, and at a frame with a Xing header, which holds no
+    audio. That header has 4 bytes each of name, flags and frame count.
+    """
     end = start + header.size
     data = content[start + header.data_offset : end][:16]
-    # A frame with a Xing header ("Info" at a constant bit rate) has no audio, and begins a stream.
-    # The lowest bit of its flags tells whether a frame count follows them.
-    if header.kind.layer == 3 and data[:4] in (b"Xing", b"Info") and len(data) == 16:
-        declared = int.from_bytes(data[8:12], "big") if data[7] & 0b1 else 0
-        streams.append(Stream(header.kind, range(start, end), declared))
+    has_xing_name = data[:4] in (b"Xing", b"Info")  # the latter at a constant bit rate
+    if header.kind.layer == 3 and has_xing_name and len(data) == 16:
+        has_frame_count = data[7] & 0b1
+        declared = int.from_bytes(data[8:12], "big") if has_frame_count else 0
+        streams.append(Stream(header.kind, xing=range(start, end), declared=declared))
         return
     if not streams or streams[-1].kind != header.kind:
         streams.append(Stream(header.kind))
@@ -272,23 +300,35 @@ def _starts_frame_sequence(content: bytes | mmap.mmap, position: int) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _parse(head: bytes) -> _Header | None:
-    """Parses four bytes; None if they are no header, or one of a free bit rate."""
+    """Parses the four bytes of an MPEG audio frame header into the frame's format and size.
+
+    Returns None if they are no header, or one of a free bit rate, which does not tell the size.
+    The bytes FF FB 90 00 mean MPEG-1 layer 3, 128 kbit/s, 44.1 kHz and stereo: 417 bytes a frame.
+    """
     # The fields and their widths in bits: sync 11, version 2, layer 2, protection 1, bit rate 4,
     # sample rate 2, padding 1, private 1, channel mode 2.
-    if len(head) < 4 or head[0] != 0xFF or head[1] < 0xE0:
+    if len(head) < 4 or head[0] != 0xFF or head[1] < 0xE0:  # The sync bits are all ones.
         return None
-    version, layer = head[1] >> 3 & 0b11, 4 - (head[1] >> 1 & 0b11)
-    bit_rate_index, rate_index, padding = head[2] >> 4, head[2] >> 2 & 0b11, head[2] >> 1 & 0b1
+    version = (head[1] >> 3) & 0b11
+    layer = 4 - ((head[1] >> 1) & 0b11)  # 0b11 is layer 1, and 0b01 layer 3.
+    bit_rate_index = head[2] >> 4
+    rate_index = (head[2] >> 2) & 0b11
+    padding_slots = (head[2] >> 1) & 0b1
+    is_mono = (head[3] >> 6) == 0b11
     # Bit rate index 0 means a free bit rate; the other rejected values are reserved.
     if version not in _RATE_DIVISORS or layer == 4 or bit_rate_index in (0, 15) or rate_index == 3:
         return None
-    is_mpeg1, is_mono = version == 0b11, head[3] >> 6 == 0b11
+
+    is_mpeg1 = version == 0b11
     bit_rate = 1000 * _BIT_RATES[is_mpeg1, layer][bit_rate_index - 1]
     sample_rate = _SAMPLE_RATES[rate_index] // _RATE_DIVISORS[version]
     samples = {1: 384, 2: 1152, 3: 1152 if is_mpeg1 else 576}[layer]
-    slot_bytes = 4 if layer == 1 else 1  # A frame's size is a whole number of these units.
-    slots = samples * bit_rate // (8 * slot_bytes * sample_rate) + padding
-    # The size of layer 3's side information, which follows the 4 bytes of the header.
-    side_bytes = (17 if is_mono else 32) if is_mpeg1 else (9 if is_mono else 17)
     kind = _FrameFormat(layer, sample_rate, 1 if is_mono else 2, samples)
-    return _Header(kind, slots * slot_bytes, 4 + side_bytes)
+
+    # A frame's size is its duration times the bit rate, in whole units called slots.
+    slot_bytes = 4 if layer == 1 else 1
+    slots = samples * bit_rate // (8 * slot_bytes * sample_rate) + padding_slots
+    # The size of layer 3's side information, which follows the 4 bytes of the header.
+    mono_side_bytes, stereo_side_bytes = (17, 32) if is_mpeg1 else (9, 17)
+    side_bytes = mono_side_bytes if is_mono else stereo_side_bytes
+    return _Header(kind, size=slots * slot_bytes, data_offset=4 + side_bytes)

@@ -84,15 +84,20 @@ def read_part(
     channel: int | None,
     max_seconds: float,
 ) -> np.ndarray:
-    """Reads a part of an open recording; `read` describes the arguments and the result."""
+    """Reads one channel of an open recording from `start` to `end` seconds, at `sample_rate`.
+
+    Returns ``[samples]`` float32 in [-1, 1]. Raises `AudioError` if the range lies outside the
+    recording, or is longer than `max_seconds`.
+    """
     first, last = _find_range(path, file, start, end, max_seconds)
     chosen = _choose_channel(path, file.channels, channel)
     blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
     samples = np.concatenate([block[:, 0] for block in blocks])
-    # What FFmpeg decodes has no known length before it is read. Resampling rounds it by a sample.
-    seconds = (start or 0) + (len(samples) + 1) / sample_rate
-    if file.format == FFMPEG and end is not None and end > seconds + TIME_ROUNDING:
-        raise cannot_cut(path, start, end, seconds)
+    # Some lengths are known only after decoding, as with FFmpeg, so the range is checked again.
+    # Both checks allow for the one sample by which resampling may round the length.
+    actual_end = (start or 0) + (len(samples) + 1) / sample_rate
+    if file.format == FFMPEG and end is not None and end > actual_end + TIME_ROUNDING:
+        raise cannot_cut(path, start, end, actual_end)
     if len(samples) > max_seconds * sample_rate + 1:
         raise _too_long(path, f"more than {max_seconds:g}", max_seconds)
     return samples
@@ -160,7 +165,8 @@ def convert(
         blocks = resample(path, blocks, file.samplerate, sample_rate)
     is_empty = True
     for block in blocks:
-        is_empty &= not len(block)
+        if len(block):
+            is_empty = False
         yield np.clip(block, -1.0, 1.0)
     if is_empty:
         raise AudioError(
@@ -237,27 +243,36 @@ def _find_range(
     end: float | None,
     max_seconds: float,
 ) -> tuple[int, int | None]:
-    """Converts times to a range of frames, end exclusive, and checks it.
+    """Converts `start` and `end` in seconds to frames (first, last), with `last` exclusive.
 
-    If the length is unknown, the range ends one second past `max_seconds`.
+    At 16 kHz, 0.5 s to 2 s give (8000, 32000). `last` is None only if nothing bounds it: neither
+    `end`, a known length nor `max_seconds`. Raises `AudioError` for a range that is empty, or known
+    to lie outside the recording or to exceed `max_seconds`.
     """
-    # Programs disagree on the length of an MP3 file by some frames, so an `end` may lie beyond it.
-    is_length_known = file.frames < MOST_FRAMES and file.format != "MP3"
-    seconds = file.frames / file.samplerate
+    rate = file.samplerate
+    duration = file.frames / rate
     if file.frames <= 0:
         raise AudioError(f"{path}: holds 0 samples; leave it out or record it again.")
-    first = 0 if start is None else round(min(start * file.samplerate, MOST_FRAMES))
-    last = None if end is None else round(min(end * file.samplerate, MOST_FRAMES))
+
+    def to_frame(seconds: float) -> int:
+        return round(min(seconds * rate, MOST_FRAMES))  # `round` would fail on infinity.
+
+    first = 0 if start is None else to_frame(start)
+    last = None if end is None else to_frame(end)
+    # Programs disagree on the length of an MP3 file by some frames, so an `end` may lie beyond it.
+    is_length_known = file.frames < MOST_FRAMES and file.format != "MP3"
     if is_length_known:
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:
-        # The extra second lets `read_part` notice a recording that is too long.
-        last = first + math.floor((max_seconds + 1) * file.samplerate)
-    ends_too_late = is_length_known and end is not None and end > seconds + TIME_ROUNDING
-    if first < 0 or (last is not None and last <= first) or ends_too_late:
-        raise cannot_cut(path, start, end, seconds)
-    if is_length_known and last is not None and last - first > max_seconds * file.samplerate:
-        raise _too_long(path, f"{(last - first) / file.samplerate:.0f}", max_seconds)
+        # Stop one second past the limit, so that `read_part` notices a recording that is too long.
+        last = first + math.floor((max_seconds + 1) * rate)
+
+    is_empty = last is not None and last <= first
+    ends_too_late = is_length_known and end is not None and end > duration + TIME_ROUNDING
+    if first < 0 or is_empty or ends_too_late:
+        raise cannot_cut(path, start, end, duration)
+    if is_length_known and last is not None and last - first > max_seconds * rate:
+        raise _too_long(path, f"{(last - first) / rate:.0f}", max_seconds)
     return first, last
 
 
@@ -285,21 +300,30 @@ def _scale(
     last: int | None,
     channels: slice,
 ) -> Iterator[np.ndarray]:
-    """Scales float samples to [-1, 1], inferring full scale from the whole recording."""
-    scale = None
-    # A file is read a second time to find its scale. A source that can be read only once, such as a
-    # pipe, must already be in range.
-    if path.is_file():
-        with open_audio(path) as reopened:
-            scale = _find_scale(path, read_finite(path, reopened, first, last, channels))
+    """Yields the blocks of a float file, divided by its full scale so that they lie in [-1, 1].
+
+    Some programs store integer samples as floats without scaling them: 16384.0 in place of 0.5. One
+    block does not show the full scale, so the frames `first` to `last` of the `channels` are read
+    once beforehand. A pipe cannot be read twice, so its samples must already be in range.
+    """
+    if not path.is_file():
+        for block in blocks:
+            if _find_scale(path, [block]) != 1.0:
+                raise AudioError(f"{path}: float samples hold integers; convert it to integers.")
+            yield block
+        return
+    with open_audio(path) as reopened:
+        full_scale = _find_scale(path, read_finite(path, reopened, first, last, channels))
     for block in blocks:
-        if scale is None and _find_scale(path, [block]) != 1.0:
-            raise AudioError(f"{path}: float samples hold integers; convert it to integers.")
-        yield block if scale in (None, 1.0) else block / np.float32(scale)
+        yield block if full_scale == 1.0 else block / np.float32(full_scale)
 
 
 def _find_scale(path: pathlib.Path, blocks: Iterable[np.ndarray]) -> float:
-    """Full scale: 1, or a power of two if float samples hold 16- to 32-bit integers."""
+    """Returns the full scale of float samples: 1, or a power of two if they are unscaled integers.
+
+    Whole numbers with a peak of 20,000 give 2^15, as for 16-bit audio. Samples that are far beyond
+    1 but not whole numbers have no evident scale, and raise `AudioError`.
+    """
     loudest, are_integers = 0.0, True
     for block in blocks:
         loudest = max(loudest, float(np.abs(block).max(initial=0.0)))

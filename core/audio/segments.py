@@ -1,7 +1,8 @@
 """Reads many segments of one recording in one pass.
 
 Opening a file for each segment would take quadratic time: an MP3 file is searched whole as it is
-opened, and FFmpeg's formats are decoded from their beginning.
+opened, and FFmpeg's formats are decoded from their beginning. A recording that cannot seek is read
+through a `Window`, which decodes it once and buffers the audio that later segments may need.
 """
 
 import collections
@@ -51,19 +52,22 @@ def read(
         segments: in any order; they may overlap.
         sample_rate: Hz of the results.
         max_seconds: longest segment to accept.
-        whole: see `reading.read`.
+        whole: False stops early in concatenated files, as releases up to 0.6.0 did.
         checks_end: whether to reject a segment that reaches the end of a truncated file, or lies
             well beyond the end of an MP3 file; and to accept a rounded length of the full file.
     """
-    pending = collections.deque(sorted(range(len(segments)), key=lambda i: segments[i].start or 0))
-    losses: list[str] = []  # reports of audio that the file lacks, such as a truncated end
-    has_refused = False
-    # Each pass opens the file once; the `break` below starts another pass.
+    by_start = sorted(range(len(segments)), key=lambda index: segments[index].start or 0)
+    pending = collections.deque(by_start)
+    losses: list[str] = []  # `lost_sound.collect` adds reports of missing audio, as by truncation
+    losses_to_check = losses if checks_end else None
+    has_rejected = False
+    # Each pass opens the file, and reads segments for as long as its decoder can be reused.
     while pending:
         with contextlib.ExitStack() as stack:
             try:
                 with lost_sound.collect(losses):
-                    file = _allow_seeking(stack.enter_context(open_audio(path, whole=whole)), stack)
+                    file = stack.enter_context(open_audio(path, whole=whole))
+                    file = _allow_seeking(file, stack)
             except AudioError as error:
                 yield from ((index, error) for index in pending)
                 return
@@ -71,23 +75,26 @@ def read(
                 index = pending.popleft()
                 try:
                     with lost_sound.collect(losses):
-                        known = losses if checks_end else None
                         result = _read_one(
-                            path, file, segments[index], sample_rate, max_seconds, known
+                            path, file, segments[index], sample_rate, max_seconds, losses_to_check
                         )
                 except AudioError as error:
-                    result, has_refused = error, True
+                    result, has_rejected = error, True
                 yield index, result
-                # libsndfile's decoder is not reused after an error, nor for a lossy format, where
-                # its state would carry over a seek into the next segment.
-                is_failed = isinstance(result, AudioError)
-                if isinstance(file, soundfile.SoundFile) and (
-                    is_failed or file.format in _LOSSY_FORMATS
-                ):
-                    break  # to open it anew, which costs little here
+                if _needs_reopening(file, has_failed=isinstance(result, AudioError)):
+                    break
     # With `checks_end`, the error of a rejected segment takes the place of this warning.
-    if losses and not (checks_end and has_refused):
+    if losses and not (checks_end and has_rejected):
         user_warnings.warn(f"{losses[0]}.")
+
+
+def _needs_reopening(file: OpenRecording, *, has_failed: bool) -> bool:
+    """Whether the next segment needs a fresh decoder, which is cheap with libsndfile.
+
+    libsndfile's decoder is not reused after an error, nor for a lossy format, where its state would
+    carry over a seek into the next segment.
+    """
+    return isinstance(file, soundfile.SoundFile) and (has_failed or file.format in _LOSSY_FORMATS)
 
 
 def _allow_seeking(file: OpenRecording, stack: contextlib.ExitStack) -> OpenRecording:
@@ -108,10 +115,11 @@ def _read_one(
     max_seconds: float,
     losses: list[str] | None,
 ) -> np.ndarray:
-    """Reads one segment of an open recording.
+    """Reads one segment of an open recording, as mono samples at `sample_rate`.
 
-    `losses` has the reports of missing audio, and reading may add to it. Unless it is None, the
-    segment's end is checked, as `checks_end` of `read` describes.
+    `losses` has the reports of audio that the file lacks, and reading may add to it. With None, the
+    segment is simply read. With a list, it must also be complete, so that it fits its transcript:
+    it may neither reach the end of a truncated file, nor lie well beyond the end of any file.
     """
     start, end, channel = segment
     # `reading.read_part` expects the file at its beginning.
@@ -120,23 +128,23 @@ def _read_one(
     if losses is None:
         return reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
 
-    # A `Window` buffers all that `_ends_by` decodes, so an overlong segment is left to fail below.
-    is_from_start = not start and end is not None and end <= max_seconds
-    if (
-        is_from_start
-        and end
-        and _ends_by(file, end)
-        and not _ends_by(file, end - _ROUNDING_SECONDS)
-    ):
-        end = None  # `end` is just the file's length, rounded up.
+    # An overlong segment is not tested, since a `Window` would buffer all of it. It fails below.
+    if not start and end and end <= max_seconds and _is_rounded_duration(file, end):
+        end = None  # The segment means the whole recording.
     waveform = reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
-    reached = (start or 0) + len(waveform) / sample_rate
-    # A segment that reaches the end of a truncated file may lack words of its transcript.
-    if (end is None or _ends_by(file, reached + _ROUNDING_SECONDS)) and losses:
+    actual_end = (start or 0) + len(waveform) / sample_rate
+    reaches_file_end = end is None or _ends_by(file, actual_end + _ROUNDING_SECONDS)
+    if reaches_file_end and losses:
         raise AudioError(f"{losses[0]}; copy it again, or leave it out.")
-    if end is not None and end > reached + _MP3_EXCESS_SECONDS:
-        raise reading.cannot_cut(path, start, end, reached)
+    # `read_part` lets a segment run past the end of an MP3 file, whose length is imprecise.
+    if end is not None and end > actual_end + _MP3_EXCESS_SECONDS:
+        raise reading.cannot_cut(path, start, end, actual_end)
     return waveform
+
+
+def _is_rounded_duration(file: OpenRecording, seconds: float) -> bool:
+    """Whether `seconds` is the recording's duration rounded up, such as 3.2 for 3.14 s."""
+    return _ends_by(file, seconds) and not _ends_by(file, seconds - _ROUNDING_SECONDS)
 
 
 def _ends_by(file: OpenRecording, seconds: float) -> bool:

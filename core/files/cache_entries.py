@@ -1,8 +1,9 @@
 """Marks, lists and removes the entries of the cache, and keeps quantized models within a bound.
 
 ``$GOSSAMER_CACHE`` may name a folder that holds a user's work too. So a folder is an entry only if
-it has our mark; and of an entry only those files are counted and removed that its kind writes.
-Only its owner can read an entry, since it may hold copies of private recordings and texts.
+it has gossamer's marker file. Within an entry, only the files that match the pattern of its `Kind`
+(models, prepared data and so on) are counted and removed. Only its owner can read an entry, since
+it may hold copies of private recordings and texts.
 """
 
 import contextlib
@@ -37,10 +38,10 @@ class Entry(NamedTuple):
 
 
 def claim(folder: Path, kind: Kind) -> None:
-    """Makes the private folder of an entry and marks it; call this before writing there.
+    """Creates an entry's folder, private to this user, and marks it; call this before writing.
 
-    A folder with someone else's files stays unmarked. It serves all the same, since our files have
-    digests for names, but is never listed or cleared.
+    A folder that already has other files stays unmarked. It still works as a cache, since our files
+    are named by digests and overwrite nothing, but it is never listed or cleared.
     """
     permissions.make_private_folders(folder)
     permissions.close_to_others(folder)
@@ -57,35 +58,41 @@ def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[
     """Returns the entries of a cache, the most recent first."""
     entries = []
     for folder, kind in _find_entries(root, kinds):
-        if not _is_cleared(folder, kind):
-            name, size = folder.relative_to(root).as_posix(), _count_bytes(folder, kind)
-            with contextlib.suppress(FileNotFoundError):  # another process has removed it
-                time = folder.stat().st_mtime
-                entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
+        if _is_cleared(folder, kind):  # Only the marker and a user's own files are left.
+            continue
+        name = folder.relative_to(root).as_posix()
+        size = _count_bytes(folder, kind)
+        with contextlib.suppress(FileNotFoundError):  # another process has removed it
+            time = folder.stat().st_mtime
+            entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
     return sorted(entries, key=lambda entry: -entry.time)
 
 
 def make_private(root: Path) -> None:
-    """Closes the entries of a cache to other users, and its folder if that holds nothing else."""
+    """Removes other users' access to all entries of the cache at `root`.
+
+    `root` itself becomes private too, unless it holds other files or is meant to be shared.
+    """
     entries = {folder for folder, _ in _find_entries(root, cache_kinds.KINDS)}
     for folder in entries:
         permissions.close_to_others(folder)
-    # `places` are glob patterns for entries; their first parts name gossamer's top-level folders.
-    own_names = {place.partition("/")[0] for kind in cache_kinds.KINDS for place in kind.places}
-    is_all_ours = all(path in entries or path.name in own_names for path in root.iterdir())
-    # The sticky bit marks a folder that users share.
-    is_for_all_users = root.stat().st_mode & stat.S_ISVTX  # such as an empty /tmp
-    if is_all_ours and not is_for_all_users:
+    entry_globs = [glob for kind in cache_kinds.KINDS for glob in kind.places]
+    our_top_folders = {glob.partition("/")[0] for glob in entry_globs}
+    is_all_ours = all(path in entries or path.name in our_top_folders for path in root.iterdir())
+    is_shared = root.stat().st_mode & stat.S_ISVTX  # the sticky bit, as on /tmp
+    if is_all_ours and not is_shared:
         permissions.close_to_others(root)
 
 
 def remove(folder: Path, kind: Kind, part: str = ".") -> None:
-    """Removes gossamer's files from a folder, if it is an entry; and the folder, if that is all.
+    """Deletes gossamer's files from a cache entry, and then the folders that this leaves empty.
+
+    Other files stay. Nothing happens if `folder` is not marked as an entry of this kind.
 
     Args:
         folder: the entry.
-        kind: says which files are ours.
-        part: the folder within the entry to which the removal is limited.
+        kind: the kind of entry, whose pattern says which files are gossamer's.
+        part: a subfolder to which the removal is limited; by default the whole entry.
     """
     if not is_entry(folder, kind):
         return
@@ -101,7 +108,7 @@ def remove(folder: Path, kind: Kind, part: str = ".") -> None:
 
 
 def abandon(folder: Path, kind: Kind) -> None:
-    """Removes a folder that was claimed, if nothing has come of it."""
+    """Undoes `claim` after failed work: removes the entry, unless a result was stored in it."""
     with contextlib.suppress(OSError):
         if _is_unused(folder):
             remove(folder, kind)
@@ -152,14 +159,15 @@ def _is_marked(folder: Path, kind: Kind) -> bool:
 
 
 def _is_unused(folder: Path) -> bool:
-    """Returns whether a folder has no files but marks, locks and drafts."""
+    """Returns whether a folder has no files other than markers, locks and temporary files."""
     return all(re.fullmatch(_BOOKKEEPING, path.name) for path in _list_files(folder))
 
 
 def _is_cleared(folder: Path, kind: Kind) -> bool:
-    """Returns whether an entry was removed, and its folder stayed for a user's files."""
-    own = [path.name for path in _list_files(folder) if _is_own(path, folder, kind)]
-    return own == [MARK] and not _is_unused(folder)
+    """Returns whether `remove` has emptied an entry, but kept its folder for a user's files."""
+    our_names = [path.name for path in _list_files(folder) if _is_own(path, folder, kind)]
+    is_only_mark_ours = our_names == [MARK]
+    return is_only_mark_ours and not _is_unused(folder)  # There are other files, not ours.
 
 
 def _is_own(path: Path, folder: Path, kind: Kind) -> bool:

@@ -44,14 +44,15 @@ def cache_dir() -> Path:
 def digest_file(path: Path) -> str:
     """Returns the SHA-256 of a file. A large one is read again only after it has changed."""
     status = path.stat()
-    # No program can set the time of the last change, st_ctime, back.
+    # This tuple changes whenever the file does: unlike st_mtime, st_ctime cannot be set back.
     identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
     # The digest is cached in a small file, which is named after the file's identity.
     digest_path = cache_dir() / "digests" / hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
     with contextlib.suppress(OSError, ValueError):
         if re.fullmatch("[0-9a-f]{64}", cached_digest := digest_path.read_text("ascii")):
             return cached_digest
-    # A file that changes twice within one tick of the clock keeps its identity.
+    # Do not cache the digest of a file that has just changed: a second change within the same tick
+    # of the file system's clock would leave `identity` as it is.
     is_old_enough = time.time() - status.st_ctime > _SETTLED_SECONDS
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
@@ -82,26 +83,28 @@ def check_writable(folder: Path) -> None:
 
 
 def open_program_folder(root: Path, version: str) -> Path | None:
-    """Returns a folder for this user's compiled programs of one version; None if there can be none.
+    """Returns the private cache folder for compiled programs of one version of the code.
 
-    Loading a program runs its code, so nobody else may be able to write there. The user's programs
-    of other versions are removed.
+    Loading a program runs its code, so nobody else may be able to write there. The folder is
+    ``root/USER_ID-VERSION``, where `version` is a hexadecimal digest. When it is created, this
+    user's programs of other versions are removed. Returns None if no safe folder can be had.
     """
     if not hasattr(os, "geteuid"):  # Windows, whose permissions `is_private` cannot read
         return None
-    # `version` is a hexadecimal digest of the code. The user ID keeps users' folders apart.
-    folder = root / f"{os.geteuid()}-{version[:16]}"
+    user_id = os.geteuid()
+    folder = root / f"{user_id}-{version[:16]}"
     try:
         # Others could have changed the programs of a folder that is not private, so start afresh.
         if folder.exists() and not is_private(folder.lstat()):
             _remove_own_programs(folder)
         if not folder.exists():
             permissions.make_private_folders(folder)
-            for other in set(root.glob(f"{os.geteuid()}-*")) - {folder}:
-                _remove_own_programs(other)
-        if not is_private(folder.lstat()):
+            other_versions = set(root.glob(f"{user_id}-*")) - {folder}
+            for outdated in other_versions:
+                _remove_own_programs(outdated)
+        if not is_private(folder.lstat()):  # The removal failed, as for another user's folder.
             return None
-        with contextlib.suppress(OSError):  # a read-only cache still serves
+        with contextlib.suppress(OSError):  # A read-only cache can still be read.
             cache_entries.claim(folder, cache_kinds.PROGRAMS)
         return folder
     except OSError:

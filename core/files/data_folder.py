@@ -52,7 +52,10 @@ def preparing(folder: pathlib.Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def system_errors(folder: str | os.PathLike[str]) -> Iterator[None]:
-    """Raises the OSError of a full or read-only disk, of which array-record gives only the text."""
+    """Turns a RuntimeError about a full or read-only disk into an OSError that names `folder`.
+
+    The package array-record reports such failures only as the text of a RuntimeError.
+    """
     try:
         yield
     except RuntimeError as error:
@@ -81,7 +84,10 @@ def import_tfds() -> Any:
 
 
 def prepare[Builder: Any](make: Callable[[], Builder]) -> Builder:
-    """Makes the builder of a tensorflow-datasets data set, and prepares it unless that is done."""
+    """Returns the tensorflow-datasets builder from `make`, after preparing its data if needed.
+
+    A lock keeps two processes from preparing the same data set at once.
+    """
     with quiet():
         builder = make()
         if builder.is_prepared():

@@ -35,12 +35,13 @@ class InUseError(ValueError):
 
 @contextlib.contextmanager
 def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
-    """Waits until no other process or thread is in such a block for this folder, which it makes.
+    """Creates a folder if needed, and holds its lock; waits while another process or thread has it.
 
     Where no lock can be made, as in a read-only cache, the block runs without one.
 
     Args:
-        folder: holds what the block makes. Look for that again inside the block.
+        folder: where the block stores its result. Inside the block, check again whether that result
+            exists, since the previous holder of the lock may have written it.
         work: completes the message "Waiting for another process, which ..."; None waits in silence.
     """
     import filelock
@@ -70,7 +71,7 @@ def is_busy(folder: Path) -> bool:
 
 @contextlib.contextmanager
 def sole_writer(folder: str | os.PathLike[str] | None) -> Iterator[None]:
-    """Keeps other processes and threads from such a block for this folder; None locks nothing.
+    """Holds the exclusive right to write a folder, without waiting for it; None locks nothing.
 
     A missing folder is made, and removed again if the block leaves it empty. Where no lock can be
     made, as on a read-only disk, the block runs without one.
@@ -95,9 +96,9 @@ def sole_writer(folder: str | os.PathLike[str] | None) -> Iterator[None]:
 
 @contextlib.contextmanager
 def sole_writer_of_file(path: str | os.PathLike[str]) -> Iterator[None]:
-    """Keeps other processes and threads from such a block for this file, see `sole_writer`."""
+    """Holds the exclusive right to write a file; raises `InUseError` if another writer has it."""
     resolved = Path(os.path.realpath(path))
-    # The file's own name may leave no room for a longer one.
+    # The lock file lies beside it, named by a digest, since name plus suffix could be too long.
     digest = hashlib.sha256(os.fsencode(resolved.name)).hexdigest()[:16]
     refusal = f"{path}: another process is writing it; wait for its end, or choose another name."
     with _hold_lock(resolved.parent / f".{digest}{WRITER_LOCK}", refusal, makes_folder=False):
@@ -110,8 +111,9 @@ def holding[Function: Callable[..., Any]](
     """Returns a decorator that makes each call of a function the sole writer of a folder.
 
     Args:
-        argument: the function's argument that is the folder, or a configuration with a `folder`.
-        hold: takes the lock.
+        argument: the name of the function's parameter that is the folder, or that is a
+            configuration object with the attribute `folder`.
+        hold: a function of the folder that returns the context manager that locks it.
     """
 
     def decorate(function: Function) -> Function:
@@ -119,8 +121,10 @@ def holding[Function: Callable[..., Any]](
 
         @functools.wraps(function)
         def call(*values: Any, **named: Any) -> Any:
-            given = inspect.signature(function).bind(*values, **named).arguments.get(argument)
-            with hold(getattr(given, "folder", given)):
+            arguments_by_name = inspect.signature(function).bind(*values, **named).arguments
+            folder_or_config = arguments_by_name.get(argument)
+            folder = getattr(folder_or_config, "folder", folder_or_config)
+            with hold(folder):
                 return function(*values, **named)
 
         return cast(Function, call)
@@ -145,7 +149,7 @@ def _hold_lock(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None
         yield
         return
     with contextlib.ExitStack() as stack:
-        # If writing fails as well, the block will say why.
+        # If no lock can be made, go on without: the caller's own write gives a clearer error.
         with contextlib.suppress(OSError):
             if makes_folder:
                 lock.parent.mkdir(parents=True, exist_ok=True)
@@ -174,19 +178,21 @@ def _temporary_lock(path: Path, refusal: str) -> Iterator[None]:
     except filelock.Timeout:
         raise InUseError(refusal) from None
     except OSError as error:
-        if not isinstance(error, PermissionError):  # a file system without locks
+        # On a file system without locks, remove the file that the attempt has created. After a
+        # PermissionError it is another user's, and stays.
+        if not isinstance(error, PermissionError):
             path.unlink(missing_ok=True)
         raise
     with contextlib.ExitStack() as stack:
         stack.callback(lock.release)
-        # `runs.folder_lock` writes a lease into this file, and takes the lock from a holder that
-        # stops renewing it. A dead holder's lease would thus make this process look hung.
+        # Training runs write a heartbeat into the lock file, and take over a lock whose heartbeat
+        # has stopped (`runs.folder_lock`). Erase a dead holder's, or this process would look hung.
         os.truncate(path, 0)
         locked_status = path.stat()
         try:
             yield
         finally:
             with contextlib.suppress(OSError):
-                # Another process may have replaced the file, see `runs.folder_lock`.
+                # After such a takeover, the path is the new holder's file, which must stay.
                 if os.path.samestat(locked_status, path.stat()):
                     path.unlink()  # while it is locked, so that nobody else holds the removed file

@@ -10,17 +10,23 @@ _GROUP_AND_OTHER_BITS = stat.S_IRWXG | stat.S_IRWXO  # the permissions of everyb
 
 
 def inherit(path: Path, former: os.stat_result) -> None:
-    """Gives a file or folder the owner, the group and the mode of the one that it replaces."""
+    """Gives a file or folder the owner, the group and the mode of the one that it replaces.
+
+    `former` is the ``stat`` result of that one. If the group cannot be changed, its permissions
+    would go to a different group. They are then limited to those of other users: 0o664 becomes
+    0o644, and 0o640 becomes 0o600.
+    """
     mode, status = stat.S_IMODE(former.st_mode), path.stat()
     if status.st_uid != former.st_uid:
         with contextlib.suppress(OSError):  # Only root may give a file away.
-            os.chown(path, former.st_uid, -1)
+            os.chown(path, former.st_uid, -1)  # -1 leaves an ID unchanged.
     if status.st_gid != former.st_gid:
         try:
             os.chown(path, -1, former.st_gid)
-        except OSError:  # The new group gets no more than its members had, as other users.
-            # Keep only those group bits that are also set for other users, 3 places lower.
-            mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+        except OSError:
+            others_as_group_bits = (mode & stat.S_IRWXO) << 3
+            group_bits = mode & others_as_group_bits
+            mode = (mode & ~stat.S_IRWXG) | group_bits
     if mode != stat.S_IMODE(status.st_mode):  # File systems without modes may refuse `chmod`.
         path.chmod(mode)
 

@@ -78,9 +78,15 @@ class RecordFolder:
 def store(
     name: str, generate: Generate, data_dir: str | os.PathLike[str], *, compress: bool = True
 ) -> RecordFolder:
-    """Opens a folder of `data_dir`, which is written first, atomically, unless it is there.
+    """Opens a cached data set in `data_dir`; writes it first, atomically, if it is not there.
 
-    `name` must hold a digest of everything on which the records depend.
+    Args:
+        name: the data set's folder. It is the cache key, so it must include a digest of everything
+            on which the records depend.
+        generate: ``generate(split, skipped)`` yields the records of a split, and appends to the
+            list `skipped` a message for each example that it leaves out.
+        data_dir: the folder of all prepared data sets.
+        compress: whether to compress each record.
     """
     root = Path(paths.plain_path(os.path.expanduser(data_dir))).absolute()
     folder = root / paths.plain_name(name) / VERSION
@@ -127,9 +133,10 @@ def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
     """
     splits, skipped = [], []
     for split in SPLITS:
-        file = folder / _shard_name(name, split, 0, 1)
-        if length := _write_shard(file, generate(split, skipped), f"Preparing {split}", compress):
-            splits.append({"name": split, "shardLengths": [length]})
+        file = folder / _shard_name(name, split, index=0, count=1)
+        num_records = _write_shard(file, generate(split, skipped), f"Preparing {split}", compress)
+        if num_records:
+            splits.append({"name": split, "shardLengths": [num_records]})
         else:
             file.unlink()
     info = {

@@ -81,9 +81,10 @@ def read(
     Args:
         path: the file.
         columns: names in lower case, all of which the header must have.
-        aliases: alternative column names, used where the usual one is absent.
+        aliases: maps alternative column names to the usual ones, as in ``{"sentence": "text"}``. An
+            alias is used only where the usual name is absent.
         any_of: further names, of which the header must have at least one.
-        rules: those of the release that began a run on the table.
+        rules: the version of the parsing rules; a resumed training run keeps its original one.
 
     Raises:
         ValueError: if the file is no such table; the message names the cause, and the lines.
@@ -94,19 +95,11 @@ def read(
         'positive'
     """
     aliases = aliases or {}
-    choices = [[column] for column in columns]
-    if any_of:
-        choices.append(list(any_of))
-    # For each column that the header needs, all names that it may have, aliases included.
-    required = [
-        {*names, *(alias for alias, usual in aliases.items() if usual in names)}
-        for names in choices
-    ]
-    table = read_table(path, required, rules=rules)
+    table = read_table(path, _list_accepted_names(columns, any_of, aliases), rules=rules)
     header = _resolve_aliases(table.header, aliases)
     if missing := [name for name in columns if name not in header]:
-        has_no_name = header and not {*columns, *any_of} & {*header}
-        remedy = " If that is a row, the table needs a header above it." if has_no_name else ""
+        may_be_data = header and {*columns, *any_of}.isdisjoint(header)
+        remedy = " If that is a row, the table needs a header above it." if may_be_data else ""
         raise ValueError(
             f"{path}: the header must name the columns {', '.join(columns)}, separated by "
             f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}.{remedy}"
@@ -131,9 +124,10 @@ def read_table(
 
     Args:
         path: the file.
-        required: for each column that the header must have, its possible names, as of `fold_name`.
+        required: the accepted lower-case names of each column that the header must have, such as
+            ``[{"text", "sentence"}, {"label"}]``.
         titles: whether other lines may stand above the header.
-        rules: those of the release that began a run on the table.
+        rules: the version of the parsing rules; a resumed training run keeps its original one.
 
     Returns:
         The table. If no line has all required names, the line that comes nearest and no rows, so
@@ -145,16 +139,17 @@ def read_table(
     max_lines = _HEADER_LINES if titles else 1
 
     def score_sheet(rows: list[Row]) -> int:
-        # Scores a workbook's sheet by the required columns that one row names. Earlier releases
-        # looked only at the first row.
-        top_rows = rows[: max_lines if rules.prefers_shown_sheet else 1]
-        return max(_count_required(cells, required) for _, cells in top_rows)
+        """Scores a workbook's sheet by the most required columns that one of its top rows names."""
+        # Under the rules of early releases, only the first row counts.
+        num_rows = max_lines if rules.prefers_shown_sheet else 1
+        return max(_count_required(cells, required) for _, cells in rows[:num_rows])
 
     source = table_source.open_source(path, score_sheet, rules=rules)
-    if isinstance(source, table_source.Cells):
+    if isinstance(source, table_source.Cells):  # a workbook, Parquet or JSON: already split
+        top = [_Candidate(number, cells) for number, cells in source.rows[:max_lines]]
         # Parquet and JSON name their columns, as row 0, so no other row can be the header.
-        has_own_names = bool(source.rows) and source.rows[0][0] == 0
-        top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else max_lines]]
+        if top and top[0].number == 0:
+            top = top[:1]
     else:
         top = list(itertools.islice(_list_candidates(path, source, required, rules), max_lines))
     header = _find_header(path, top, required)
@@ -174,12 +169,37 @@ def fold_name(name: str) -> str:
     return unicodedata.normalize("NFC", name.strip().lower())
 
 
+def _list_accepted_names(
+    columns: Collection[str], any_of: Collection[str], aliases: Mapping[str, str]
+) -> list[set[str]]:
+    """Returns the accepted names of each of `columns`, and of one more column among `any_of`.
+
+    The columns "text" and "label" with the aliases ``{"sentence": "text"}`` give
+    ``[{"text", "sentence"}, {"label"}]``.
+    """
+    usual_names = [{column} for column in columns]
+    if any_of:
+        usual_names.append(set(any_of))
+    accepted = []
+    for names in usual_names:
+        their_aliases = {alias for alias, usual in aliases.items() if usual in names}
+        accepted.append(names | their_aliases)
+    return accepted
+
+
 def _resolve_aliases(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
-    """Returns the header's normalized names, with aliases replaced by the usual names."""
+    """Returns the header's normalized names, with aliases replaced by the usual names.
+
+    With ``{"sentence": "text"}``, the column "Sentence" becomes "text", unless the table has a
+    column "text" as well.
+    """
     names = [fold_name(cell) for cell in cells]
     present = set(names)
-    # An alias gets the usual name, unless the table has a column of that name as well.
-    return [name if aliases.get(name, name) in present else aliases[name] for name in names]
+    resolved = []
+    for name in names:
+        is_needed_alias = name in aliases and aliases[name] not in present
+        resolved.append(aliases[name] if is_needed_alias else name)
+    return resolved
 
 
 def _count_required(cells: Iterable[str], required: Names) -> int:
@@ -200,10 +220,16 @@ def _is_prose(line: str, separator: str) -> bool:
 def _list_candidates(
     path: str | os.PathLike[str], source: table_source.Delimited, required: Names, rules: TableRules
 ) -> Iterator[_Candidate]:
-    """The non-blank lines, each split by the separator that gives most of the required names."""
+    """Yields each non-blank line of a text table, split into cells as if it were the header.
+
+    The separator is not known yet, so each line is split in every way, and the best split is kept.
+    If "text" and "label" are required, ``text;label;a,b`` is split at its semicolons.
+    `source.separator` is the one that a first line such as ``sep=;`` declares, or None.
+    """
     separators = SEPARATORS if source.separator is None else (source.separator, *SEPARATORS)
 
     def score(candidate: _Candidate) -> tuple[int, bool, int]:
+        """Prefers more required names, then the declared separator, then more cells."""
         is_declared = candidate.separator == source.separator
         return _count_required(candidate.cells, required), is_declared, len(candidate.cells)
 
@@ -214,38 +240,44 @@ def _list_candidates(
         line = line.rstrip("\r\n")
         if is_first:
             # Too many columns in the first line are an error; later lines like it are skipped.
-            limits.check_cells(path, 1, 1 + max(map(line.count, separators)))
+            max_columns = 1 + max(line.count(separator) for separator in separators)
+            limits.check_cells(path, rows=1, columns=max_columns)
         is_first = False
-        uncommented = line.lstrip("# ")  # NumPy writes the header as a comment
-        # The order decides a tie: whether "#" marks a comment, or belongs to the first name.
+        # NumPy writes the header as a comment, "# a,b". The first variant wins a tie, so the order
+        # decides whether that column is "a" or, as in early releases, "# a".
+        uncommented = line.lstrip("# ")
         variants = (uncommented, line) if rules.knows_comments else (line, uncommented)
         candidates = [
-            _Candidate(number, table_source.split_line(written, separator), line, separator)
-            for written in variants
+            _Candidate(number, table_source.split_line(variant, separator), line, separator)
+            for variant in variants
             for separator in separators
-            if written.count(separator) < limits.COLUMNS
+            if variant.count(separator) < limits.COLUMNS
         ]
         if candidates:
-            yield max(candidates, key=score)  # the first of equals
+            yield max(candidates, key=score)
 
 
 def _find_header(
     path: str | os.PathLike[str], top: Sequence[_Candidate], required: Names
 ) -> _Candidate | None:
-    """Returns the first line that has all required names, or None; reports the lines above it."""
-    complete = [line for line in top if _count_required(line.cells, required) == len(required)]
-    if not complete:
+    """Returns the first line of `top` that names all required columns, or None.
+
+    Titles and comments above it are dropped, with a notice. Data rows directly above it, as after
+    sorting a sheet together with its header, raise a ValueError, so that they are not lost.
+    """
+    matches = [line for line in top if _count_required(line.cells, required) == len(required)]
+    if not matches:
         return None
-    header = complete[0]
-    if _COMMENT.match(header.text):  # it may only describe the columns, with the header below it
-        first_plain = next((line for line in top if not line.text.startswith("#")), None)
-        if first_plain in complete:
-            header = first_plain
+    header = matches[0]
+    if _COMMENT.match(header.text):
+        # "# text,label" may merely describe the columns. Prefer a real header after the comments.
+        first_uncommented = next((line for line in top if not line.text.startswith("#")), None)
+        if first_uncommented in matches:
+            header = first_uncommented
     above = top[: top.index(header)]
-    # Data rows above the header, as after sorting a sheet, must not be dropped as titles.
     if rows_above := _find_rows_above(above, header):
-        if _count_filled(header.cells) == 1:  # a list of texts, one of which is a column's name
-            return None
+        if _count_filled(header.cells) == 1:
+            return None  # A list without a header, in which one item happens to be, say, "text".
         faults = [(line.number, "looks like a row") for line in rows_above]
         remedy = f"move the header, line {header.number}, to the top, or put a blank line above it"
         refuse(path, faults, remedy)
@@ -256,21 +288,26 @@ def _find_header(
 
 
 def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_Candidate]:
-    """Lines that adjoin the header from above and fill all its columns, as after sorting."""
+    """Returns the lines directly above the header that look like data rows, rather than titles.
+
+    Such a line fills as many columns as the header, and is neither a comment nor a sentence. Above
+    the header ``text,label``, the line ``good,1`` is a row, and ``Reviews, 2024`` is a title.
+    """
     rows = []
-    for distance, line in enumerate(reversed(above), start=1):
+    for distance, line in enumerate(reversed(above), start=1):  # upward from the header
         if line.number != header.number - distance:  # a blank line sets titles apart
             break
-        # Text is split again, by the header's separator. A workbook's row has only cells.
-        cells = table_source.split_line(line.text, header.separator) if line.text else line.cells
-        # A title such as "Reviews, 2024" splits into cells too, but has a space after each
-        # separator, unlike the header.
-        is_sentence = (
-            len(cells) > 1
-            and bool(line.text)
-            and _is_prose(line.text, header.separator)
-            and not _is_prose(header.text, header.separator)
-        )
+        if line.text:
+            # The line was split by the separator that suited it best; use the header's instead.
+            cells = table_source.split_line(line.text, header.separator)
+            # A space after each separator marks a sentence, unless the header is written so too.
+            is_sentence = (
+                len(cells) > 1
+                and _is_prose(line.text, header.separator)
+                and not _is_prose(header.text, header.separator)
+            )
+        else:  # A workbook's row has only cells.
+            cells, is_sentence = line.cells, False
         is_title = is_sentence or _COMMENT.match(cells[0])
         if not is_title and _count_filled(cells) >= _count_filled(header.cells):
             rows.append(line)
@@ -278,7 +315,11 @@ def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_C
 
 
 def _nearest_to_header(top: Sequence[_Candidate], required: Names) -> list[str]:
-    """The cells of the first line with most required names; without any, of the first table row."""
+    """Returns the cells of the line that comes closest to a header, for an error message.
+
+    That is the line that names the most required columns, though not all. Among equals, it is the
+    first with several cells, since a line with only one is probably a title.
+    """
 
     def score(line: _Candidate) -> tuple[int, bool]:
         return _count_required(line.cells, required), _count_filled(line.cells) > 1
@@ -290,44 +331,61 @@ def _nearest_to_header(top: Sequence[_Candidate], required: Names) -> list[str]:
 def _read_rows(
     path: str | os.PathLike[str], text: str, header: _Candidate, rules: TableRules
 ) -> list[Row]:
-    """The rows below the header of a file of text, without comments."""
+    """Parses the lines of `text` below the header into (line number, cells), without comments.
+
+    Raises a ValueError that lists the lines whose number of cells does not fit the header.
+    """
     width = len(header.cells)
-    # The text after the header's line; empty if there is none.
-    body = "".join(text.split("\n", header.number)[header.number :])
-    rows, comments, ambiguous, faults = [], [], [], []
+    after_header = text.split("\n", maxsplit=header.number)[header.number :]
+    body = after_header[0] if after_header else ""
+    rows, comment_lines, ambiguous_lines, faults = [], [], [], []
     # Where the header has a space after each separator, a row looks like a sentence too.
-    can_tell_sentences = rules.knows_comments and not _is_prose(header.text, header.separator)
-    for number, written in _split_body(path, body, header, rules):
-        cells = [cell.strip() for cell in written]
+    sentences_stand_out = rules.knows_comments and not _is_prose(header.text, header.separator)
+    for number, raw_cells in _split_body(path, body, header, rules):
+        cells = [cell.strip() for cell in raw_cells]
         if not any(cells):
             continue
-        # Surplus cells are harmless if they are empty.
-        fits = len(cells) >= width and not any(cells[width:])
-        has_further_cells = any(cells[1:])
-        has_hash = bool(_COMMENT.match(cells[0]))
-        # A space follows the commas of a sentence, but seldom those between cells.
-        is_sentence = all(cell[:1] in ("", " ") for cell in written[1:])
-        # A sentence after "# " is a comment if it does not fit the columns, or if only its own
-        # commas make it fit.
-        if has_hash and is_sentence and (not fits or (can_tell_sentences and has_further_cells)):
-            comments.append(number)
+        fits = len(cells) >= width and not any(cells[width:])  # Empty surplus cells are harmless.
+        if _is_comment(raw_cells, fits=fits, sentences_stand_out=sentences_stand_out):
+            comment_lines.append(number)
         elif fits:
-            if rules.drops_apostrophes:
+            if _COMMENT.match(cells[0]) and any(cells[1:]):  # such as "# 1 hit,positive"
+                ambiguous_lines.append(number)
+            if rules.drops_apostrophes:  # "'=1" becomes "=1".
                 cells = [texts.read_cell(cell) for cell in cells]
             rows.append((number, cells[:width]))
-            if has_hash and has_further_cells:
-                ambiguous.append(number)
         else:
             faults.append((number, f"has {len(cells)} cells, the header {width}"))
     refuse(path, faults)
-    if comments:
-        tell(path, f"left out as comments: {name_lines(comments)}.")
-    if ambiguous:
-        tell(
-            path,
-            f"read as rows, not as comments, since they fill columns: {name_lines(ambiguous)}.",
-        )
+    if comment_lines:
+        tell(path, f"left out as comments: {name_lines(comment_lines)}.")
+    if ambiguous_lines:
+        numbers = name_lines(ambiguous_lines)
+        tell(path, f"read as rows, not as comments, since they fill columns: {numbers}.")
     return rows
+
+
+def _is_comment(raw_cells: list[str], *, fits: bool, sentences_stand_out: bool) -> bool:
+    """Whether a line below the header is a comment, rather than a row whose text begins with "# ".
+
+    Below ``text,label``, ``# day two, late`` is a comment, and ``# 1 hit,positive`` is a row.
+
+    Args:
+        raw_cells: the line's cells, with their surrounding spaces.
+        fits: whether the line has as many cells as the header.
+        sentences_stand_out: whether a space after each separator shows that a line is no row.
+    """
+    first_cell, later_cells = raw_cells[0], raw_cells[1:]
+    if not _COMMENT.match(first_cell.strip()):
+        return False
+    # A space follows the commas of a sentence, but seldom those between cells.
+    is_sentence = all(not cell or cell.startswith(" ") for cell in later_cells)
+    if not is_sentence:
+        return False
+    if not fits:
+        return True
+    # The sentence's own commas may have made it fit.
+    return sentences_stand_out and any(cell.strip() for cell in later_cells)
 
 
 def _split_body(
@@ -337,30 +395,43 @@ def _split_body(
 
     A record with line breaks inside quotes has the number of its first line.
     """
-    first, width = header.number + 1, len(header.cells)
-    # Under the oldest rules, quotes are ordinary characters, and rows are padded or cut to fit.
-    if header.separator == "\t" and not rules.reads_quotes:
-        # Release 0.1.0 also took lines of any length.
+    first_number, width = header.number + 1, len(header.cells)
+    if header.separator != "\t":
+        return _split_quoted(path, body, header.separator, first_number)
+    if not rules.reads_quotes:
+        # In release 0.1.0, quotes are ordinary characters, and rows are padded or cut to fit.
         split = (line.split("\t") for line in body.split("\n"))
-        return enumerate(((cells + [""] * width)[:width] for cells in split), start=first)
-    if header.separator == "\t":  # TSV files seldom escape their quotes.
-        lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
-        # Splitting at every tab is right unless some lines then have the wrong number of cells.
-        # Those suggest tabs or line breaks within quotes, which need the CSV parser.
-        misfit_lines = [cells for cells in lines if len(cells) != width and any(cells)]
-        # If a quote is left open, what looks like a comment may be a line of a quoted text.
-        has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)
-        are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in misfit_lines)
-        if not misfit_lines or (are_comments and not has_open_quotes):
-            return enumerate(lines, start=first)
-    return _split_quoted(path, body, header.separator, first)
+        fitted = ((cells + [""] * width)[:width] for cells in split)
+        return enumerate(fitted, start=first_number)
+    # TSV files seldom escape their quotes, which a CSV parser would reject. So split at every tab,
+    # unless that seems to cut through a quoted cell.
+    lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
+    if _needs_csv_parser(lines, width):
+        return _split_quoted(path, body, header.separator, first_number)
+    return enumerate(lines, start=first_number)
+
+
+def _needs_csv_parser(lines: list[list[str]], width: int) -> bool:
+    """Whether TSV lines, split at every tab, suggest tabs or line breaks within quoted cells.
+
+    The sign of that is a line without the header's `width` cells, unless it is blank or a comment.
+    """
+    misfits = [cells for cells in lines if len(cells) != width and any(cells)]
+    if not misfits:
+        return False
+    are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in misfits)
+    # Splitting has removed the quotes around whole cells. If one is left open, what looks like a
+    # comment may be a line of a quoted text.
+    has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)
+    return has_open_quotes or not are_comments
 
 
 def _split_quoted(
     path: str | os.PathLike[str], body: str, separator: str, first: int
 ) -> Iterator[Row]:
-    """The records of CSV that begins in line `first` of its file."""
-    csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))  # of all readers
+    """Parses CSV into (line number, cells); `first` is the number of `body`'s first line."""
+    # The limit on a cell's length is global to the process, so it is only ever raised.
+    csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))
     records = csv.reader(io.StringIO(body, newline=""), delimiter=separator, strict=True)
     number = first
     try:

@@ -76,7 +76,7 @@ class TableRules(enum.IntEnum):
 
     @property
     def follows_toolkits(self) -> bool:
-        """Whether a list of recordings means what it does in the toolkit that wrote it.
+        """Whether a speech corpus's manifest is read by the conventions of the tool that wrote it.
 
         This covers lhotse's speakers, languages and overlaps, Common Voice's ``clips`` and
         ``locale``, splits such as ``validation``, and the ``&amp;`` of subtitles.
@@ -90,10 +90,10 @@ class TableRules(enum.IntEnum):
 
     @property
     def decodes_with_pyav(self) -> bool:
-        """Whether PyAV first decoded the M4A, WebM, WMA and FLV files that a list names.
+        """Whether a run with these rules began by decoding M4A, WebM, WMA and FLV with PyAV.
 
-        Otherwise it was the user's program ffmpeg, which ended with the first of joined files, and
-        whose lengths differ by milliseconds between its versions.
+        Earlier releases ran the user's ffmpeg program, which stops after the first of concatenated
+        files, and whose lengths differ by milliseconds between its versions.
         """
         return self >= TableRules.V0_11
 
@@ -104,9 +104,10 @@ class TableRules(enum.IntEnum):
 
     @property
     def follows_timestamps(self) -> bool:
-        """Whether the videos that a list names were first decoded with their overlaps dropped.
+        """Whether a run with these rules began by dropping audio whose timestamps overlap.
 
-        Otherwise clips that were joined without re-encoding may have been longer than they play.
+        Clips that were concatenated without re-encoding can overlap. Earlier releases kept the
+        overlaps, so that the decoded audio could be longer than the video plays.
         """
         return self >= TableRules.V0_12
 
@@ -128,7 +129,10 @@ class TableRules(enum.IntEnum):
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text
 
     def clean(self, cell: str) -> str:
-        """Gives a text or a name composed accents and no soft hyphens; ``#N/A`` becomes empty."""
+        """Normalizes a cell to NFC, without soft hyphens; an error such as ``#N/A`` becomes empty.
+
+        Rules before release 0.4 leave the cell as it is, and those before 0.11 keep soft hyphens.
+        """
         if self < TableRules.V0_4:
             return cell
         cell = self.drop_break_hints(cell)

@@ -62,18 +62,30 @@ def read_bytes(path: str | os.PathLike[str]) -> bytes:
 
 
 def as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None = None) -> str:
-    """Decodes the content of a file; see `read_text`."""
+    """Decodes a file's bytes as Unicode, or else in the encoding `otherwise`, if one is given.
+
+    If lines end in CR alone, they get LF instead. Raises a ValueError, which names `path`, for
+    invalid bytes or a line of more than `limits.CHARACTERS` characters.
+    """
     text = _decode(path, content, otherwise)
     if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
         text = re.sub(r"\r\n?", "\n", text)
-    start = 0
-    # Finds an overlong line without splitting the text: each window must contain a line break.
-    while len(text) - start > limits.CHARACTERS:
-        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
-        if end < 0:
-            raise limits.long_line(path, text.count("\n", 0, start) + 1)
-        start = end + 1
+    _check_line_lengths(path, text)
     return text
+
+
+def _check_line_lengths(path: str | os.PathLike[str], text: str) -> None:
+    """Raises for a line of more than `limits.CHARACTERS` characters, without copying the text.
+
+    It jumps from the start of a line to the last line break within the limit, which must exist.
+    """
+    line_start = 0
+    while len(text) - line_start > limits.CHARACTERS:
+        last_break = text.rfind("\n", line_start, line_start + limits.CHARACTERS + 1)
+        if last_break < 0:
+            line_number = text.count("\n", 0, line_start) + 1
+            raise limits.long_line(path, line_number)
+        line_start = last_break + 1
 
 
 def refuse(
@@ -85,7 +97,9 @@ def refuse(
     named = [f"line {number} {fault}" for number, fault in faults[:NAMED]]
     if len(faults) > NAMED:
         named.append(f"and {len(faults) - NAMED} more lines")
-    raise ValueError(f"{path}: {'; '.join([*named, *([remedy] if remedy else [])])}.")
+    if remedy:
+        named.append(remedy)
+    raise ValueError(f"{path}: {'; '.join(named)}.")
 
 
 def name_lines(numbers: Sequence[int]) -> str:

@@ -57,12 +57,15 @@ def parse(message: bytes, names: tuple[str, ...] | None = None) -> dict[str, Any
     for entry in _example_class().FromString(message).features.entries:
         if names is not None and entry.key not in names:
             continue
-        (record[entry.key],) = entry.feature.bytes_list.value or entry.feature.int64_list.value
+        # One of the two lists is empty, and the other has exactly one value.
+        (value,) = entry.feature.bytes_list.value or entry.feature.int64_list.value
+        record[entry.key] = value
     return record
 
 
 @functools.cache
 def _example_class() -> Any:
+    """Builds the protobuf class of ``tf.train.Example`` from `_SCHEMA`, its text definition."""
     pool = descriptor_pool.DescriptorPool()
     pool.Add(text_format.Parse(_SCHEMA, descriptor_pb2.FileDescriptorProto()))
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("Example"))

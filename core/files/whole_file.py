@@ -42,26 +42,28 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         3
     """
     check_folder(path)
-    target = Path(os.path.realpath(path))  # a link stays a link
+    target = Path(os.path.realpath(path))  # Replace the file behind a symbolic link, not the link.
     if target.exists() and not target.is_file():
         raise FileExistsError(f"{path}: is there, and is no ordinary file; choose another name.")
     part = draft_name(target)
     try:
-        former = target.stat() if target.exists() else None
-        # Private from the start: whoever has opened a file can still read it after a `chmod`.
-        part.touch(permissions.PRIVATE_FILE if former else _DEFAULT_MODE, exist_ok=False)
+        old_status = target.stat() if target.exists() else None
+        # The old file may be private. So must the draft be from the start, since whoever has opened
+        # a file can still read it after a `chmod`.
+        part.touch(permissions.PRIVATE_FILE if old_status else _DEFAULT_MODE, exist_ok=False)
         try:
-            if former:
-                permissions.inherit(part, former)
-            initial = part.stat()  # restored below, since some writers make files private
-            # The draft of a read-only file must be writable until it is complete.
-            if not initial.st_mode & stat.S_IWUSR:
-                part.chmod(initial.st_mode | stat.S_IWUSR)
+            if old_status:
+                permissions.inherit(part, old_status)
+            intended_status = part.stat()
+            if not intended_status.st_mode & stat.S_IWUSR:  # The old file is read-only.
+                part.chmod(intended_status.st_mode | stat.S_IWUSR)
             yield part
-            for hook in _rename_hooks.get():  # see `before_each_rename`
+            for hook in _rename_hooks.get():  # callbacks from `before_each_rename`
                 hook(target, part)
-            # The user may have changed the permissions during a long write.
-            permissions.inherit(part, target.stat() if target.exists() else initial)
+            # Set the permissions again: the writer may have changed those of the draft, or the user
+            # those of the target.
+            final_status = target.stat() if target.exists() else intended_status
+            permissions.inherit(part, final_status)
             os.replace(part, target)
         finally:
             part.unlink(missing_ok=True)
@@ -128,15 +130,20 @@ def write_table(
 
     Text that a spreadsheet would take for a formula gets an apostrophe, which `table_file` drops.
     """
-    cells = ((f"{x:.6g}" if isinstance(x, float) else x for x in row) for row in rows)
-    write_text(path, "".join(f"{texts.format_row(row, separator)}\r\n" for row in cells))
+    lines = []
+    for row in rows:
+        cells = (f"{value:.6g}" if isinstance(value, float) else value for value in row)
+        lines.append(f"{texts.format_row(cells, separator)}\r\n")
+    write_text(path, "".join(lines))
 
 
 def reason(error: Exception) -> str:
     """Returns why a file cannot be read, without the file name, which the caller reports."""
     if isinstance(error, FileNotFoundError):
         return "there is no such file"
-    return (isinstance(error, OSError) and error.strerror) or str(error)
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror
+    return str(error)
 
 
 def draft_name(path: Path) -> Path:
@@ -145,7 +152,11 @@ def draft_name(path: Path) -> Path:
 
 
 def as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
-    """Recovers the OSError of a full or read-only disk from a library's error message."""
-    codes = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES
-    mentioned = (code for code in codes if os.strerror(code) in str(error))
-    return next((OSError(code, os.strerror(code), os.fspath(path)) for code in mentioned), None)
+    """Recovers the OSError of a full or unwritable disk from a library's message; else None.
+
+    A message that contains "No space left on device" gives ``OSError(ENOSPC)`` for `path`.
+    """
+    for code in errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES:
+        if os.strerror(code) in str(error):
+            return OSError(code, os.strerror(code), os.fspath(path))
+    return None

@@ -123,7 +123,8 @@ def mix(
     def pull(weights, step):
         # `mix_by` calls this only if there is an axis. `across_nodes` may map it to a mesh axis.
         axis = surroundings.resolve(str(axis_name))
-        # AWC's one message travels beside the gradient. ATC would wait while it is being packed.
+        # AWC sends while the gradient is computed, so packing all arrays into one message costs no
+        # time. ATC sends after the update, and would have to wait for the packing.
         return mixing.pull(weights, topology, step, axis, together=order == "awc")
 
     return mix_by(pull, topology.num_learners, axis_name, order, elementwise=True)
@@ -179,23 +180,30 @@ def mix_by(
         return frozen.put_back(mixed, updates), next_state
 
     def exchange(updates, params, step, known_specs, axis):
-        """Adds the gossip correction to the updates, in chunks where that saves memory."""
+        """Returns u + (W - I) y, for the updates u; in chunks where that saves memory.
+
+        Receiving a neighbor's parameters at once takes memory for a full copy of the model.
+        `known_specs` maps array names to their partition specs within a node.
+        """
         operands = updates, params, step
         num_chunks = _count_chunks(params, axis) if elementwise else 1
         if num_chunks == 1:
             return add_pull(*operands)
-        specs = shards.find_specs(params, known_specs or {}, axis)
+        specs = shards.find_specs(params, known_specs or {}, axis)  # inferred where not known
         in_chunks = functools.partial(_in_chunks, add_pull, num_chunks, specs, axis)
         if order == "atc":
             return in_chunks(*operands)
-        # Accelerators overlap AWC's messages with the gradient, unless a loop sends the messages.
+        # Accelerators overlap AWC's messages with the gradient computation, which a loop over
+        # chunks would prevent. So AWC uses chunks only on CPUs.
         return jax.lax.platform_dependent(*operands, cpu=in_chunks, default=add_pull)
 
     def add_pull(updates, params, step, packed=False):
         """Returns u + (W - I) y; with `packed`, all arrays of a dtype share one message."""
 
         def pull_now(y):
-            return buckets.map_packed(lambda x: pull(x, step), y) if packed else pull(y, step)
+            if packed:
+                return buckets.map_packed(lambda vector: pull(vector, step), y)
+            return pull(y, step)
 
         return gossip_update(pull_now, updates, params, order)
 
@@ -207,8 +215,9 @@ def _count_chunks(params: optax.Params, axis_name: str) -> int:
     # Chunks are used only under `across_nodes`, and not for replicas that `vmap` simulates.
     if not surroundings.are_nodes() or surroundings.are_simulated(axis_name):
         return 1
-    num_devices = math.prod(shards.inner_axes(axis_name).values())  # of one node
-    return pieces.count(sum(x.size for x in jax.tree.leaves(params)) // num_devices)
+    devices_per_node = math.prod(shards.inner_axes(axis_name).values())
+    num_elements = sum(x.size for x in jax.tree.leaves(params))
+    return pieces.count(num_elements // devices_per_node)  # 1, 2, 4 or 8, more for larger models
 
 
 def _in_chunks(
@@ -220,25 +229,29 @@ def _in_chunks(
     params: optax.Params,
     step: jax.Array,
 ) -> optax.Updates:
-    """Computes ``add_pull(updates, params, step)`` chunk by chunk, overwriting the updates.
+    """Computes the gossip update ``add_pull(updates, params, step)`` in chunks, to save memory.
 
-    `add_pull` returns u + (W - I) y. `specs` has the partition spec of each array within a node.
+    `add_pull` returns u + (W - I) y, and is elementwise, so it can run on any part of the arrays.
+    Each device of a node takes its own shards, as `specs` partition them, and loops over chunks.
+    With 4 chunks, the first iteration exchanges the first quarter of every shard and overwrites
+    that part of the updates, so only a quarter of a neighbor's parameters is in memory at a time.
     """
 
-    def per_device(pairs, step):
+    def on_one_device(shard_pairs, step):
         """Returns this device's (update, parameter) shards, with the updates corrected."""
 
-        def per_chunk(pairs):
-            changes, weights = zip(*pairs, strict=True)
+        def on_one_chunk(chunk_pairs):
+            chunk_updates, chunk_params = zip(*chunk_pairs, strict=True)
             # Packing makes each chunk a single message, however many layers there are.
-            return list(zip(add_pull(changes, weights, step, packed=True), weights, strict=True))
+            corrected = add_pull(chunk_updates, chunk_params, step, packed=True)
+            return list(zip(corrected, chunk_params, strict=True))
 
-        # Loops over the chunks, with the arrays reshaped to rows outside the loop to avoid copies.
-        return pieces.as_rows(functools.partial(pieces.on_all_pieces, per_chunk, num_chunks), pairs)
+        loop_over_chunks = functools.partial(pieces.on_all_pieces, on_one_chunk, num_chunks)
+        # `as_rows` flattens the arrays around the loop; inside it, XLA would copy them to do so.
+        return pieces.as_rows(loop_over_chunks, shard_pairs)
 
     pairs = list(zip(jax.tree.leaves(updates), jax.tree.leaves(params), strict=True))
-    # Each device of a node exchanges its own shard of every (update, parameter) pair.
-    pairs = pieces.on_devices(per_device, specs, axis_name, pairs, step)
+    pairs = pieces.on_devices(on_one_device, specs, axis_name, pairs, step)  # a `shard_map`
     return jax.tree.structure(updates).unflatten(update for update, _ in pairs)
 
 
@@ -455,14 +468,15 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
     delay_index = next((i for i, node in enumerate(nodes) if isinstance(node, DelayState)), None)
     if delay_index is None:
         return params
+    # `delay_by_one` puts its `DelayState`, the previous parameters, directly after the `MixState`,
+    # which has the step counter.
+    mix_state, delay_state = nodes[delay_index - 1], nodes[delay_index]
     # Flax and `across_nodes` wrap the state's arrays, so restore the structure of `params`.
-    previous = jax.tree.structure(params).unflatten(jax.tree.leaves(nodes[delay_index]))
-    # `delay_by_one` chains `_remember` directly after `mix`, so the preceding node is the
-    # `MixState` with the step counter. Only a state that was assembled otherwise lacks it.
-    if not isinstance(nodes[delay_index - 1], MixState):
+    previous = jax.tree.structure(params).unflatten(jax.tree.leaves(delay_state))
+    if not isinstance(mix_state, MixState):  # The state was assembled in some other way.
         return previous
     # The user may have loaded pretrained weights after `init`, so step 0 uses `params`.
-    (step,) = jax.tree.leaves(nodes[delay_index - 1])
+    (step,) = jax.tree.leaves(mix_state)
     return optax.tree.where(jnp.all(step == 0), params, previous)
 
 

@@ -26,6 +26,7 @@ least float32.
 
 import functools
 import itertools
+import operator
 from collections.abc import Callable
 from typing import Any
 
@@ -71,36 +72,48 @@ def pull(
     Returns:
         The pytree (W - I) x, in at least float32.
     """
-
-    def branch(mixing):
-        """Returns the function that computes (W - I) x for one matrix, with suitable packing."""
-        is_uniform = _is_uniform(mixing, topology.num_learners)
-        if is_uniform and _prefers_all_reduce(tree, axis_name):
-            return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
-        if is_uniform:
-            pull_leaf = functools.partial(_pull_to_mean, axis_name=axis_name)
-        else:
-            messages = find_messages(mixing)
-            pull_leaf = functools.partial(
-                _pull_to_neighbors, messages=messages, axis_name=axis_name
-            )
-        # Three ways to send: all arrays in one message, on request or between CPU processes (gloo);
-        # only the small ones together, if each replica has one device; else array by array, with no
-        # element sent by two devices of a node.
-        is_packed = together and not is_uniform and have_devices(axis_name)
-        if is_packed or collectives.use_gloo(axis_name):
-            return functools.partial(map_packed, pull_leaf, axis_name=axis_name)
-        if have_devices(axis_name):
-            return functools.partial(map_small_packed, pull_leaf)
-        return functools.partial(map_once, pull_leaf, axis_name=axis_name)
-
-    if surroundings.are_simulated(axis_name) and (table := _tabulate_senders(topology)) is not None:
-        return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
-    if not surroundings.are_simulated(axis_name) and trees.count_bytes(tree):
-        # Reports it if this topology sends at least as much as all-reducing the gradients would.
+    if surroundings.are_simulated(axis_name):
+        # A lookup of each step's senders, where possible, saves compiling one branch per matrix.
+        table = _tabulate_senders(topology)
+        if table is not None:
+            return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
+    elif trees.count_bytes(tree):
+        # Tell the user if this topology sends at least as much as all-reducing the gradients would.
         copies = [_count_copies(tree, mixing, axis_name) for mixing in topology.mixings]
         savings.check_gossip(tree, float(np.mean(copies)), axis_name)
-    return choose(branch, topology, step, axis_name)(tree)
+
+    def build_branch(mixing):
+        return _build_pull(mixing, topology.num_learners, tree, axis_name, together=together)
+
+    pull_of_this_step = choose(build_branch, topology, step, axis_name)
+    return pull_of_this_step(tree)
+
+
+def _build_pull(
+    mixing: tuple[Exchange, ...], num_learners: int, tree: Any, axis_name: str, *, together: bool
+) -> Callable[[Any], Any]:
+    """Returns the function that maps a pytree x like `tree` to (W - I) x, for one matrix W.
+
+    It chooses the collective that suits W, and then how the arrays are packed into messages.
+    `together` asks for a single message to each neighbor.
+    """
+    is_uniform = _is_uniform(mixing, num_learners)  # W computes the mean of all replicas.
+    if is_uniform and _prefers_all_reduce(tree, axis_name):
+        return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
+    if is_uniform:
+        pull_array = functools.partial(_pull_to_mean, axis_name=axis_name)
+    else:
+        messages = find_messages(mixing)
+        pull_array = functools.partial(_pull_to_neighbors, messages=messages, axis_name=axis_name)
+
+    # All arrays share a message on request, and between CPU processes, where latency is high.
+    packs_on_request = together and not is_uniform and have_devices(axis_name)
+    if packs_on_request or collectives.use_gloo(axis_name):
+        return functools.partial(map_packed, pull_array, axis_name=axis_name)
+    if have_devices(axis_name):  # Only small arrays share one, which saves copying the large ones.
+        return functools.partial(map_small_packed, pull_array)
+    # Array by array; if a replica has several devices, no two of them send the same element.
+    return functools.partial(map_once, pull_array, axis_name=axis_name)
 
 
 def choose(
@@ -126,9 +139,10 @@ def choose(
     branches = [build(mixing) for mixing in distinct]
     if len(branches) == 1:
         return branches[0]
-    order = np.array([distinct.index(mixing) for mixing in topology.mixings], np.int32)
+    # The cycle of matrices A, B, A has the branches 0, 1, 0.
+    branch_of_step = np.array([distinct.index(mixing) for mixing in topology.mixings], np.int32)
     # Under `jax.vmap`, `share_step` makes the index unbatched, so that only one branch runs.
-    index = jnp.asarray(order)[share_step(step, axis_name) % topology.period]
+    index = jnp.asarray(branch_of_step)[share_step(step, axis_name) % topology.period]
     return functools.partial(jax.lax.switch, index, branches)
 
 
@@ -150,32 +164,42 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
 
 @functools.cache
 def _tabulate_senders(topology: Topology) -> np.ndarray | None:
-    """Returns the sender of each message, as an array of shape [period, messages, replicas].
+    """Returns a table [period, messages, replicas] of whom each replica receives from.
 
     Simulated replicas index this table by the step, which avoids compiling one branch per mixing
-    matrix. That works only if the steps use the same weights and differ just in their senders.
-    Returns None for other topologies, and for those that are constant or have a uniform step.
+    matrix. For ``one_peer_exponential(4)`` it is ``[[[1, 2, 3, 0]], [[2, 3, 0, 1]]]``: in step 1,
+    replica 0 receives its one message from replica 2. Returns None where a table is of no use.
     """
-    steps = [find_messages(mixing) for mixing in topology.mixings]
-    weights = {tuple(message.weights for message in messages) for messages in steps}
-    is_uniform = any(_is_uniform(mixing, topology.num_learners) for mixing in topology.mixings)
-    if len(set(steps)) == 1 or len(weights) > 1 or is_uniform:
+    messages_by_step = [find_messages(mixing) for mixing in topology.mixings]
+    distinct_weights = {
+        tuple(message.weights for message in messages) for messages in messages_by_step
+    }
+    is_static = len(set(messages_by_step)) == 1  # There is only one branch anyway.
+    weights_vary = len(distinct_weights) > 1  # The table holds no weights.
+    # A step that averages all replicas is not computed from messages.
+    has_global_mean = any(_is_uniform(mixing, topology.num_learners) for mixing in topology.mixings)
+    if is_static or weights_vary or has_global_mean:
         return None
-    return np.array([[message.sources for message in messages] for messages in steps], np.int32)
+    senders = [[message.sources for message in messages] for messages in messages_by_step]
+    return np.array(senders, np.int32)
 
 
 def _pull_by_table(
     tree: Any, topology: Topology, table: np.ndarray, step: jax.Array, axis_name: str
 ) -> Any:
-    """Computes (W - I) x for simulated replicas, looking up this step's senders in `table`."""
-    messages = find_messages(topology.mixings[0])
+    """Computes (W - I) x for simulated replicas, looking up this step's senders in `table`.
+
+    `table` has the shape [period, messages, replicas]. All steps have the same mixing weights.
+    """
+    messages = find_messages(topology.mixings[0])  # Only their weights are used.
     sources = jnp.asarray(table)[step % topology.period]
 
     def pull_tree(tree):
         return jax.tree.map(lambda x: _pull_to_neighbors(x, messages, axis_name, sources), tree)
 
-    # The condition is always true. On devices, the exchange is inside a switch, which XLA does not
-    # fuse with the optimizer. A branch here causes the same fusions, and thus the same rounding.
+    # Simulation must give the same bits as devices, where this code runs inside a switch, which XLA
+    # does not fuse with the optimizer. A `cond` has the same effect. Its condition is always true;
+    # the other branch never runs, and only has to return the same types.
     return jax.lax.cond(step >= 0, pull_tree, trees.widen, tree)
 
 
@@ -188,8 +212,8 @@ def _prefers_all_reduce(tree: Any, axis_name: str) -> bool:
         return True
     # An all-gather needs only one round trip, and lets us sum in a fixed order. Under
     # `across_nodes`, bandwidth is low, so the all-reduce is used whenever it sends fewer bytes.
-    gathered = (num_learners - 1) * trees.count_bytes(tree)
-    return surroundings.are_nodes() and _wide_all_reduce_bytes(tree, num_learners) < gathered
+    gather_bytes = (num_learners - 1) * trees.count_bytes(tree)
+    return surroundings.are_nodes() and _wide_all_reduce_bytes(tree, num_learners) < gather_bytes
 
 
 def _wide_all_reduce_bytes(tree: Any, num_learners: int) -> float:
@@ -204,8 +228,9 @@ def _count_copies(tree: Any, mixing: tuple[Exchange, ...], axis_name: str) -> fl
     if _is_uniform(mixing, num_learners) and _prefers_all_reduce(tree, axis_name):
         return _wide_all_reduce_bytes(tree, num_learners) / trees.count_bytes(tree)
     receivers = np.arange(num_learners)
-    # A replica that is its own source in a message sends nothing.
-    return sum(float(np.mean(receivers != x.sources)) for x in find_messages(mixing))
+    # A message costs one copy per replica, except for those that are their own source.
+    shares_sending = [np.mean(receivers != message.sources) for message in find_messages(mixing)]
+    return sum(map(float, shares_sending))
 
 
 def _is_uniform(mixing: tuple[Exchange, ...], num_learners: int) -> bool:
@@ -219,27 +244,32 @@ def _is_uniform(mixing: tuple[Exchange, ...], num_learners: int) -> bool:
 def _pull_to_neighbors(
     x: jax.Array, messages: tuple[Message, ...], axis_name: str, sources: jax.Array | None = None
 ) -> jax.Array:
-    """Returns the weighted sum of the differences between the neighbors' values and `x`.
+    """Returns sum_j W_ij (x_j - x_i) for one array `x` of this replica i, in at least float32.
 
-    Differences with equal weights are added before they are multiplied. For simulated replicas,
-    `sources`, of shape [messages, replicas], can override the senders that `messages` specify.
+    Each of the `messages` names every replica's sender j, and the weight W_ij of every receiver.
+    Consecutive messages with equal weights share a multiplication: a ring computes
+    (1/3) ((left - x) + (right - x)). For simulated replicas, `sources`, a traced array
+    [messages, replicas], can override the senders.
     """
     dtype = jnp.promote_types(x.dtype, jnp.float32)
     if sources is None:
         received = [collectives.receive(x, message.sources, axis_name) for message in messages]
-    else:
-        gathered = jax.lax.all_gather(x, axis_name)
-        received = [gathered[row[jax.lax.axis_index(axis_name)]] for row in sources]
+    else:  # `ppermute` needs static senders, so gather all replicas' arrays and index them.
+        all_x = jax.lax.all_gather(x, axis_name)
+        received = [all_x[senders[jax.lax.axis_index(axis_name)]] for senders in sources]
+
     terms = []
-    pairs = zip(messages, received, strict=True)
-    for weights, group in itertools.groupby(pairs, key=lambda pair: pair[0].weights):
-        differences = [other.astype(dtype) - x.astype(dtype) for _, other in group]
-        weight = weights[0]
-        # `weights` has one entry per receiver; where they differ, each replica picks its own.
-        if len(set(weights)) > 1:
-            weight = jnp.asarray(weights, dtype)[jax.lax.axis_index(axis_name)]
+    weighted = [(message.weights, x_j) for message, x_j in zip(messages, received, strict=True)]
+    for weight_by_receiver, group in itertools.groupby(weighted, key=operator.itemgetter(0)):
+        differences = [x_j.astype(dtype) - x.astype(dtype) for _, x_j in group]
+        if len(set(weight_by_receiver)) == 1:
+            weight = weight_by_receiver[0]
+        else:
+            weight = jnp.asarray(weight_by_receiver, dtype)[jax.lax.axis_index(axis_name)]
         terms.append(rounded(weight * functools.reduce(jnp.add, differences)))
-    return functools.reduce(jnp.add, terms) if terms else jnp.zeros_like(x, dtype)
+    if not terms:  # W is the identity.
+        return jnp.zeros_like(x, dtype)
+    return functools.reduce(jnp.add, terms)
 
 
 def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
@@ -253,24 +283,27 @@ def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
 def _pull_to_mean(x: jax.Array, axis_name: str) -> jax.Array:
     """Returns the mean over all replicas minus this replica's `x`, using an all-gather.
 
-    The replicas' differences from replica 0 are summed in a fixed order, so the result is exactly
-    zero if all replicas hold the same values.
+    The mean is computed as x_0 + sum_j (x_j - x_0) / n, in a fixed order. Unlike sum_j x_j / n,
+    that has no rounding error if all replicas hold the same values, so the result is exactly zero.
     """
     dtype = jnp.promote_types(x.dtype, jnp.float32)
-    if not surroundings.are_simulated(axis_name) and not have_devices(axis_name):
-        # Each replica is sharded over several devices.
-        first, *others = (other.astype(dtype) for other in _receive_all(x, axis_name))
-        total = sum((other - first for other in others), jnp.zeros_like(first))
-        return first + rounded(total / (1 + len(others))) - x.astype(dtype)
-    gathered = collectives.all_gather(x, axis_name)  # [num_learners, ...]
-    first = gathered[0].astype(dtype)
-    # With an unrolled sum, XLA would repeat all n additions for each replica under `vmap`, so this
-    # is a scan. It starts from `first - first` because `shard_map` requires the initial carry to
-    # vary over the replica axis, which constant zeros do not.
-    total, _ = jax.lax.scan(
-        lambda total, other: (total + (other.astype(dtype) - first), None), first - first, gathered
-    )
-    return first + rounded(total / len(gathered)) - x.astype(dtype)
+    is_sharded = not surroundings.are_simulated(axis_name) and not have_devices(axis_name)
+    if is_sharded:  # An all-gather would unshard `x`, so permutations collect the arrays instead.
+        x_0, *others = (x_j.astype(dtype) for x_j in _receive_all(x, axis_name))
+        total = sum((x_j - x_0 for x_j in others), jnp.zeros_like(x_0))
+    else:
+        all_x = collectives.all_gather(x, axis_name)  # [num_learners, ...]
+        x_0 = all_x[0].astype(dtype)
+
+        def add_difference(total, x_j):
+            return total + (x_j.astype(dtype) - x_0), None
+
+        # `shard_map` requires a carry that varies over the replica axis, unlike constant zeros.
+        zeros = x_0 - x_0
+        # With an unrolled sum, XLA would repeat all n additions for each replica under `vmap`.
+        total, _ = jax.lax.scan(add_difference, zeros, all_x)
+    mean = x_0 + rounded(total / jax.lax.axis_size(axis_name))
+    return mean - x.astype(dtype)
 
 
 def _receive_all(x: jax.Array, axis_name: str) -> list[jax.Array]:
@@ -284,4 +317,6 @@ def _receive_all(x: jax.Array, axis_name: str) -> list[jax.Array]:
     for distance in range(1, n):
         sources = tuple((i + distance) % n for i in range(n))
         by_distance.append(collectives.receive(x, sources, axis_name))
+    # Replica 1 of 3 holds (x_1, x_2, x_0), so it finds x_0 at distance 2. `own_index` is traced and
+    # cannot index a list, so `select_n` picks the entry.
     return [jax.lax.select_n((replica - own_index) % n, *by_distance) for replica in range(n)]

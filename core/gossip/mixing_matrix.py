@@ -69,7 +69,8 @@ def _find_bottleneck_permutation(matrix: np.ndarray) -> np.ndarray | None:
     """
     thresholds = np.unique(matrix[matrix > 0.0])
     best, low, high = None, 0, len(thresholds)
-    while low < high:  # A permutation of entries >= thresholds[i] exists below some i, not above.
+    # Find the highest threshold at which the entries that reach it still hold a perfect matching.
+    while low < high:
         middle = (low + high) // 2
         allowed = csr_array(matrix >= thresholds[middle])
         columns = csgraph.maximum_bipartite_matching(allowed, perm_type="column")

@@ -166,9 +166,14 @@ def star(num_learners: int) -> Topology:
         >>> topology.star(4).matrix()[1].tolist()  # the weights of learner 1
         [0.25, 0.75, 0.0, 0.0]
     """
-    swaps = np.tile(np.arange(check_positive(num_learners, "num_learners")), (num_learners, 1))
-    leaves = np.arange(num_learners)
-    swaps[leaves, leaves], swaps[leaves, 0] = 0, leaves  # Row k swaps learners 0 and k.
+    n = check_positive(num_learners, "num_learners")
+    # W is the mean of n permutations, of which the k-th swaps replicas 0 and k. For n = 3, they are
+    # (0, 1, 2), (1, 0, 2) and (2, 1, 0).
+    swaps = []
+    for k in range(n):
+        sources = np.arange(n)
+        sources[0], sources[k] = k, 0
+        swaps.append(sources)
     return _static(swaps)
 
 
@@ -256,6 +261,7 @@ def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
     for _ in range(check_positive(period, "period")):
         order = generator.permutation(check_positive(num_learners, "num_learners"))
         # `order` lists the replicas around the ring, and `positions` gives each one's place in it.
+        # Rolling `order` moves a neighbor to each place; `positions` sorts those by replica.
         positions = np.argsort(order)
         mixings.append([np.roll(order, shift)[positions] for shift in (0, 1, -1)])
     return _sequence(mixings)
@@ -314,16 +320,22 @@ def hierarchical(across: Topology, learners_per_node: int) -> Topology:
     members = np.arange(size)
 
     def spread(exchange: Exchange) -> list[Exchange]:
-        """Expands an exchange between nodes into one exchange per member of the source node."""
-        # The first replica of each node's source node, [nodes, 1].
-        first = size * np.array(exchange.sources)[:, None]
-        shifted = [(first + np.roll(members, -shift)).ravel() for shift in range(size)]
-        return [Exchange(tuple(s.tolist()), exchange.weight / size) for s in shifted]
+        """Expands a permutation of nodes into `size` permutations of replicas, of equal weight.
 
-    mixings = tuple(
-        tuple(term for exchange in mixing for term in spread(exchange)) for mixing in across.mixings
-    )
-    return Topology(across.num_learners * size, mixings)
+        Together they bring each replica the parameters of every member of its source node. For two
+        nodes of two replicas, the swap (1, 0) becomes (2, 3, 0, 1) and (3, 2, 1, 0).
+        """
+        first_of_source_node = size * np.array(exchange.sources)[:, None]  # [nodes, 1]
+        exchanges = []
+        for shift in range(size):  # Member i receives from member (i + shift) % size.
+            sources = first_of_source_node + np.roll(members, -shift)  # [nodes, size]
+            exchanges.append(Exchange(tuple(sources.ravel().tolist()), exchange.weight / size))
+        return exchanges
+
+    mixings = []
+    for node_mixing in across.mixings:
+        mixings.append(tuple(term for exchange in node_mixing for term in spread(exchange)))
+    return Topology(across.num_learners * size, tuple(mixings))
 
 
 def _static(permutations: Iterable[np.ndarray]) -> Topology:
@@ -332,12 +344,17 @@ def _static(permutations: Iterable[np.ndarray]) -> Topology:
 
 
 def _sequence(steps: Iterable[Iterable[np.ndarray]]) -> Topology:
-    """Builds a topology whose steps each average uniformly over their *distinct* permutations."""
+    """Builds a topology whose steps each average uniformly over their *distinct* permutations.
+
+    In a ring of two, the left and the right neighbor coincide: (0, 1), (1, 0) and (1, 0) give two
+    permutations of weight 1/2.
+    """
     mixings = []
     for permutations in steps:
         distinct = dict.fromkeys(tuple(sources.tolist()) for sources in permutations)
         mixings.append(tuple(Exchange(sources, 1.0 / len(distinct)) for sources in distinct))
-    return Topology(len(mixings[0][0].sources), tuple(mixings))
+    num_learners = len(mixings[0][0].sources)  # the length of any permutation
+    return Topology(num_learners, tuple(mixings))
 
 
 def _powers_of_two_below(num_learners: int) -> list[int]:

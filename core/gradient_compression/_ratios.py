@@ -23,7 +23,8 @@ def resolve_rates(tree: optax.Params, rate: Rate, dense: Mask = None) -> list[fl
     """Returns the compression ratio of each leaf of a pytree; 1 for an uncompressed leaf.
 
     `rate` gives the ratios, and `dense` masks the leaves to send uncompressed. Each is a scalar, a
-    pytree prefix of `tree`, or a function that returns one given `tree`.
+    pytree prefix of `tree`, or a function that returns one given `tree`. Without `dense`, a ratio
+    of 100 gives [1.0, 100.0] for a small bias and a large kernel.
     """
     rate = _evaluate_option(rate, tree)
     if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):
@@ -40,15 +41,17 @@ def resolve_rates(tree: optax.Params, rate: Rate, dense: Mask = None) -> list[fl
                 f"the compression ratio `rate` must be at least 1 and finite, got {r}. For "
                 "example, 100 means 100x compression, and 1 disables compression."
             )
-    # By default, small arrays are not compressed. That default does not apply if all arrays are
-    # small, or if `rate` is a pytree that already gives each array its own ratio.
     if dense is None:
-        small = [math.prod(jnp.shape(x)) < SMALL for x in jax.tree.leaves(tree)]
-        if all(small) or not jax.tree_util.all_leaves([rate]):
+        # By default, small arrays are not compressed, unless that leaves nothing to compress, or
+        # the user has chosen ratios array by array.
+        is_small = [math.prod(jnp.shape(x)) < SMALL for x in jax.tree.leaves(tree)]
+        is_one_ratio = jax.tree_util.all_leaves([rate])
+        if all(is_small) or not is_one_ratio:
             return rates
-        dense = jax.tree.structure(tree).unflatten(small)
-    dense = jax.tree.leaves(jax.tree.broadcast(_evaluate_option(dense, tree), tree))
-    return [1.0 if is_dense else r for r, is_dense in zip(rates, dense, strict=True)]
+        dense = jax.tree.structure(tree).unflatten(is_small)
+    dense_mask = jax.tree.broadcast(_evaluate_option(dense, tree), tree)
+    dense_flags = jax.tree.leaves(dense_mask)
+    return [1.0 if is_dense else r for r, is_dense in zip(rates, dense_flags, strict=True)]
 
 
 def compressed[Item](items: list[Item], rates: list[float]) -> tuple[list[Item], list[float]]:

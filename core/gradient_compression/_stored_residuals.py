@@ -13,38 +13,52 @@ import optax
 
 
 def add_residuals(template: optax.OptState, stored: optax.OptState, state_type: type) -> Any:
-    """Adds zero residuals to each `state_type` in `template`, wherever `stored` has one more."""
+    """Returns `template` with a zero residual wherever only the checkpoint `stored` has one.
+
+    Restoring drops the arrays that a template lacks. So if the checkpoint has a residual [32] for a
+    bias, and the template a ``MaskedNode``, the result has zeros [32] there to receive it.
+    `state_type` is the class of the error-feedback states, which may lie anywhere in `template`.
+    """
     stored_leaves = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
 
-    def extend(start: jax.tree_util.KeyPath, state: Any) -> Any:
-        """Returns one error-feedback state with zeros for the checkpoint's additional leaves."""
+    def is_state(node: object) -> bool:
+        return isinstance(node, state_type)
 
-        # `start` is the path of `state` in `template`, and `path` continues it within the state.
-        def as_stored(path: tuple[object, ...], default: object) -> object:
-            """Returns zeros like the checkpoint's leaf at `path`, or `default` without one."""
-            stored_leaf = stored_leaves.get(_name((*start, *path)))
-            if stored_leaf is None:
-                return default
-            zeros = jnp.zeros(stored_leaf.shape, stored_leaf.dtype)
-            # The step counter is sharded over the replica axis, as the residuals must be.
-            is_committed = getattr(state.step, "committed", False)
-            return jax.device_put(zeros, state.step.sharding) if is_committed else zeros
+    def extend(path: jax.tree_util.KeyPath, node: Any) -> Any:
+        return _extend_state(node, path, stored_leaves) if is_state(node) else node
 
-        def if_masked(path: jax.tree_util.KeyPath, leaf: object) -> object:
-            return as_stored(("residual", *path), leaf) if is_masked(leaf) else leaf
+    return jax.tree.map_with_path(extend, template, is_leaf=is_state)
 
-        residual = jax.tree.map_with_path(if_masked, state.residual, is_leaf=is_masked)
-        num_residuals, memory = len(jax.tree.leaves(residual)), state.memory
-        # A list has one entry per residual.
-        if isinstance(memory, list) and len(memory) < num_residuals:
-            memory = [as_stored(("memory", index), None) for index in range(num_residuals)]
-        return state._replace(residual=residual, memory=memory)
 
-    return jax.tree.map_with_path(
-        lambda path, node: extend(path, node) if isinstance(node, state_type) else node,
-        template,
-        is_leaf=lambda node: isinstance(node, state_type),
-    )
+def _extend_state(
+    state: Any, state_path: jax.tree_util.KeyPath, stored_leaves: dict[str, Any]
+) -> Any:
+    """Adds zeros to one error-feedback state, for the arrays that only the checkpoint has.
+
+    `state_path` is where the state lies in the template. `stored_leaves` has the checkpoint's
+    leaves by their dotted paths, such as "0.residual.bias".
+    """
+
+    def zeros_like_stored(path_in_state: tuple[object, ...], default: object) -> object:
+        """Returns zeros like the checkpoint's leaf at this path, or `default` if it has none."""
+        stored_leaf = stored_leaves.get(_name((*state_path, *path_in_state)))
+        if stored_leaf is None:
+            return default
+        zeros = jnp.zeros(stored_leaf.shape, stored_leaf.dtype)
+        # Residuals must be sharded over the replica axis, so copy the step counter's sharding.
+        is_committed = getattr(state.step, "committed", False)
+        return jax.device_put(zeros, state.step.sharding) if is_committed else zeros
+
+    def fill_if_masked(path: jax.tree_util.KeyPath, leaf: object) -> object:
+        return zeros_like_stored(("residual", *path), default=leaf) if is_masked(leaf) else leaf
+
+    residual = jax.tree.map_with_path(fill_if_masked, state.residual, is_leaf=is_masked)
+    num_residuals = len(jax.tree.leaves(residual))
+    memory = state.memory
+    # A compressor's state that is a list has one entry per residual, and must grow with them.
+    if isinstance(memory, list) and len(memory) < num_residuals:
+        memory = [zeros_like_stored(("memory", i), default=None) for i in range(num_residuals)]
+    return state._replace(residual=residual, memory=memory)
 
 
 def is_masked(node: object) -> bool:

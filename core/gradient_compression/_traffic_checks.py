@@ -29,7 +29,8 @@ def report(gradients: optax.Updates, rates: list[float], compressor: Compressor,
     notes.note(*_find_poorly_compressed(gradients, rates, compressor, num_replicas))
     savings.note_gradients(gradients, axis)
     uncompressed_bytes = savings.dense_bytes(uncompressed(leaves, rates), axis)
-    compressed_bytes = compressor.traffic(*compressed(leaves, rates), num_replicas)
+    compressed_arrays, their_rates = compressed(leaves, rates)
+    compressed_bytes = compressor.traffic(compressed_arrays, their_rates, num_replicas)
     if uncompressed_bytes + compressed_bytes < _NO_SAVING * savings.dense_bytes(leaves, axis):
         return
     if uncompressed_bytes > compressed_bytes:

@@ -69,7 +69,13 @@ def compress_with_feedback(
     residuals: list[jax.Array],
     beta_t: float | jax.Array,
 ) -> tuple[list[jax.Array], list[jax.Array], optax.OptState]:
-    """Runs one step of the equations above, in which `reduce` compresses and averages u.
+    """Runs one step of error feedback: sends part of u = m + g, and keeps the rest for later.
+
+    Args:
+        reduce: a function that compresses the arrays u, and averages them over the replicas.
+        gradients: this replica's gradients g.
+        residuals: the parts m of earlier gradients that it has not sent yet.
+        beta_t: this step's coefficient of the low-pass filter on m; 1 means no filter.
 
     Returns:
         The mean, the new residuals m, and the compressor's new state.
@@ -77,7 +83,9 @@ def compress_with_feedback(
     mean, unsent, memory = reduce(optax.tree.add(residuals, gradients))
     if isinstance(beta_t, int | float) and beta_t == 1.0:
         return mean, unsent, memory
-    filtered = [(1.0 - beta_t) * m + beta_t * r for m, r in zip(residuals, unsent, strict=True)]
+    filtered = [
+        (1.0 - beta_t) * old + beta_t * new for old, new in zip(residuals, unsent, strict=True)
+    ]
     return mean, filtered, memory
 
 
@@ -120,7 +128,6 @@ def error_feedback(
         >>> optimizer = optax.chain(error_feedback(gossamer.power_sgd(), 64), optax.sgd(0.1))
     """
     # Schedules and injected hyperparameters are traced, so validate only Python scalars.
-    has_warmup = not isinstance(warmup_steps, int) or warmup_steps != 0
     if isinstance(beta, int | float) and not 0.0 < beta <= 1.0:
         raise ValueError(f"`beta` must be above 0 and at most 1, got {beta}.")
     if isinstance(warmup_steps, int) and warmup_steps < 0:
@@ -138,9 +145,11 @@ def error_feedback(
             for x, r in zip(leaves, rates, strict=True)
         ]
         memory = compressor.init(*compressed(leaves, rates))
-        # `optax.tree.map_params` calls `init` with a placeholder, to learn the state's structure.
+        # `optax.tree.map_params` calls `init` with a placeholder for `params`, and matches the
+        # result against a real state. The placeholder's list would have the wrong length, whereas
+        # a single leaf matches any subtree.
         if trees.is_placeholder(params) and isinstance(memory, list):
-            memory = 0  # For `optax.tree.map_params`, a leaf matches a list of any length.
+            memory = 0
         return ErrorFeedbackState(jnp.zeros([], jnp.int32), tree.unflatten(residuals), memory)
 
     def update(updates, state, params=None, *, compress=True, known_specs=None, **extra_args):
@@ -159,53 +168,38 @@ def error_feedback(
         # Both raise if arrays that must differ between replicas are treated as replicated.
         unmapped.check_own(updates if params is None else params, axis)
         unmapped.check(axis, state, own_state=state.residual)
-        leaves, tree = jax.tree.flatten(non_finite.leave_out_bad(updates))
+
+        leaves, tree = jax.tree.flatten(non_finite.leave_out_bad(updates))  # zeros if not finite
         # By default the state decides what is uncompressed, since a restored one may have residuals
         # for small arrays too.
         lacks_residual = jax.tree.map(is_masked, state.residual, is_leaf=is_masked)
         rates = resolve_rates(updates, rate, lacks_residual if dense is None else dense)
         gradients, gradient_rates = compressed(leaves, rates)
         gradients = [g.astype(trees.wide_dtype(g)) for g in gradients]
-        # Unbatched under `vmap`, so that only one branch of the `cond` below runs.
+        # Unbatched under `vmap`, so that a `cond` on the step runs only one of its branches.
         step = collectives.share_step(state.step, axis)
         # How each array is sharded within a replica; `across_nodes` passes `known_specs`.
         if specs is None:
             leaf_specs = shards.find_specs(updates, known_specs or {}, axis)
         else:
             leaf_specs = jax.tree.leaves(jax.tree.broadcast(specs, updates))
-        if not surroundings.are_simulated(axis):
+        if not surroundings.are_simulated(axis):  # Warn if compression saves little traffic.
             _traffic_checks.report(updates, rates, compressor, axis)
 
-        def dense_step(gradients, residuals, memory):
-            return reductions.divided_mean(gradients, axis), residuals, memory
-
-        def warmup_step(*arguments):
-            # Tells `measure_traffic` that only the first steps send this much.
-            with notes.at_the_start():
-                return dense_step(*arguments)
-
-        def compressed_step(gradients, residuals, memory):
-            """Returns the compressed means, the new residuals and the compressor's new state."""
-            reduce = compressor.reduce
-            # A compressor without state can work on each device's shard separately.
-            if not jax.tree.leaves(memory):
-                reduce = _sharded_arrays.shard_by_shard(reduce, compressed(leaf_specs, rates)[0])
-            beta_t: Any = beta(step) if callable(beta) else beta
-            return compress_with_feedback(
-                lambda u: reduce(u, gradient_rates, memory, step, axis),
-                gradients,
-                residuals,
-                beta_t,
-            )
-
-        arguments = gradients, jax.tree.leaves(state.residual), state.memory
-        if not compress or not gradients:
-            results = dense_step(*arguments)
-        elif has_warmup:
-            results = jax.lax.cond(step < warmup_steps, warmup_step, compressed_step, *arguments)
-        else:
-            results = compressed_step(*arguments)
-        means, residuals, memory = results
+        # Average the compressed arrays and the uncompressed ones separately, then merge them.
+        gradient_specs, _ = compressed(leaf_specs, rates)
+        means, residuals, memory = _average_with_feedback(
+            compressor,
+            gradients,
+            state,
+            rates=gradient_rates,
+            specs=gradient_specs,
+            step=step,
+            axis=axis,
+            beta=beta,
+            warmup_steps=warmup_steps,
+            compress=compress,
+        )
         dense_means = _sharded_arrays.dense_mean(
             uncompressed(leaves, rates), uncompressed(leaf_specs, rates), axis
         )
@@ -222,17 +216,67 @@ def error_feedback(
     return optax.GradientTransformationExtraArgs(init, in_scope)
 
 
+def _average_with_feedback(
+    compressor: Compressor,
+    gradients: list[jax.Array],
+    state: ErrorFeedbackState,
+    *,
+    rates: list[float],
+    specs: list[jax.P],
+    step: jax.Array,
+    axis: str,
+    beta: optax.ScalarOrSchedule,
+    warmup_steps: int,
+    compress: bool,
+) -> tuple[list[jax.Array], list[jax.Array], optax.OptState]:
+    """Averages the gradients that have residuals; returns the means, residuals and `memory`.
+
+    `rates` and `specs` are each gradient's compression ratio and its sharding within a replica.
+    Before `warmup_steps`, or without `compress`, the full gradients are sent, and the residuals and
+    the compressor's state stay as they are.
+    """
+
+    def dense_step(gradients, residuals, memory):
+        return reductions.divided_mean(gradients, axis), residuals, memory  # an all-reduce
+
+    def warmup_step(*arguments):
+        with notes.at_the_start():  # Tells `measure_traffic` that only early steps send this much.
+            return dense_step(*arguments)
+
+    def compressed_step(gradients, residuals, memory):
+        """Returns the compressed means, the new residuals and the compressor's new state."""
+        reduce = compressor.reduce
+        is_stateless = not jax.tree.leaves(memory)
+        if is_stateless:  # Then each device can compress its own shards.
+            reduce = _sharded_arrays.shard_by_shard(reduce, specs)
+        beta_t: Any = beta(step) if callable(beta) else beta
+        return compress_with_feedback(
+            lambda u: reduce(u, rates, memory, step, axis), gradients, residuals, beta_t
+        )
+
+    arguments = gradients, jax.tree.leaves(state.residual), state.memory
+    if not compress or not gradients:
+        return dense_step(*arguments)
+    # `optax.inject_hyperparams` makes `warmup_steps` a traced array, which needs the `cond`.
+    if isinstance(warmup_steps, int) and warmup_steps == 0:
+        return compressed_step(*arguments)
+    return jax.lax.cond(step < warmup_steps, warmup_step, compressed_step, *arguments)
+
+
 def _check_compressor_state(compressor: Compressor, state: ErrorFeedbackState) -> None:
     """Raises if a compressor keeps its per-array states in a tuple while arrays are frozen.
 
-    `_skip_frozen` can remove the entries of frozen arrays only from a list.
+    The states of frozen arrays can be removed only from a list. A tuple counts as one state that
+    all arrays share, such as (seed, count), and would not line up with the remaining arrays.
     """
-    is_frozen, memory = frozen.find(state.residual), state.memory
-    if type(memory) is not tuple or not any(is_frozen) or len(memory) != len(is_frozen):
+    is_frozen = frozen.find(state.residual)  # one flag per compressed array
+    memory = state.memory
+    may_be_per_array = type(memory) is tuple and len(memory) == len(is_frozen)
+    if not may_be_per_array or not any(is_frozen):
         return
-    # A shared state, such as (seed, count), has its length whatever the arrays are.
-    without_arrays = jax.eval_shape(lambda: compressor.init([], []))
-    if len(without_arrays) != len(memory):
+    # The lengths may agree by chance. A shared state keeps its length when there are no arrays.
+    memory_without_arrays = jax.eval_shape(lambda: compressor.init([], []))
+    if len(memory_without_arrays) != len(memory):
         raise TypeError("a compressor with one state per array must keep a list, got a tuple.")
 
 
@@ -243,15 +287,20 @@ def _skip_frozen(
     params: optax.Params | None,
 ) -> tuple[optax.Updates, ErrorFeedbackState]:
     """Runs `update` on the trainable arrays; frozen arrays and their state pass through."""
-    is_frozen, memory = frozen.find(state.residual), state.memory
-    # `memory` is the compressor's state. A list has one entry per residual; any other is shared.
-    memory = frozen.select(is_frozen, memory) if isinstance(memory, list) else memory
-    trainable_state = ErrorFeedbackState(state.step, frozen.hide(state.residual), memory)
-    means, (step, residual, memory) = update(frozen.hide(updates), trainable_state, params)
-    if isinstance(memory, list) and isinstance(state.memory, list):
+    is_frozen = frozen.find(state.residual)  # one flag per compressed array
+    # A compressor's state that is a list has one entry per compressed array; any other is shared.
+    trainable_memory = state.memory
+    if isinstance(state.memory, list):
+        trainable_memory = frozen.select(is_frozen, state.memory)
+    trainable_state = ErrorFeedbackState(state.step, frozen.hide(state.residual), trainable_memory)
+
+    means, new_state = update(frozen.hide(updates), trainable_state, params)
+
+    memory = new_state.memory
+    if isinstance(state.memory, list) and isinstance(memory, list):
         memory = frozen.merge(is_frozen, memory, state.memory)
-    residual = frozen.put_back(residual, state.residual)
-    return frozen.put_back(means, updates), ErrorFeedbackState(step, residual, memory)
+    residual = frozen.put_back(new_state.residual, state.residual)
+    return frozen.put_back(means, updates), ErrorFeedbackState(new_state.step, residual, memory)
 
 
 def as_stored(template: optax.OptState, stored: optax.OptState) -> optax.OptState:

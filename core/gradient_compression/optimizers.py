@@ -299,18 +299,22 @@ def sparse_sgd(
 
 def _make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
     """Returns a function that maps the parameters to a mask of the arrays sent uncompressed."""
-    if callable(rate) or not jax.tree_util.all_leaves([rate]):
+    if callable(rate) or not jax.tree_util.all_leaves([rate]):  # a function, or a pytree of ratios
         raise TypeError(
             "the compression ratio `rate` must be one number for the entire model, got "
             f"{type(rate).__name__}. To exclude parameters from compression, use the `dense` "
             "argument of `sparse_adamw` or `sparse_sgd`."
         )
-    resolve_rates(0.0, rate)  # Raise for an invalid ratio now, instead of in the first step.
+    # Validate the ratio on a dummy parameter, so that an error comes before the first step.
+    resolve_rates(tree=0.0, rate=rate)
 
     def is_dense(params: Any) -> Any:
-        small = jax.tree.map(lambda x: math.prod(jnp.shape(x)) < SMALL, params)
-        rates = resolve_rates(params, rate, small if dense is None else dense)
-        return jax.tree.structure(params).unflatten([r == 1 or axis_name is None for r in rates])
+        """Flags the arrays that the user's mask `dense` selects, or by default the small ones."""
+        is_small = jax.tree.map(lambda x: math.prod(jnp.shape(x)) < SMALL, params)
+        leaf_rates = resolve_rates(params, rate, is_small if dense is None else dense)
+        is_single_replica = axis_name is None  # Nothing is sent, so nothing is compressed.
+        flags = [leaf_rate == 1 or is_single_replica for leaf_rate in leaf_rates]
+        return jax.tree.structure(params).unflatten(flags)
 
     return is_dense
 
@@ -355,15 +359,19 @@ def _scale_by_factored_rms(
     """Divides gradients by their factored RMS, clips them to ±`largest`, and caps the RMS at 1."""
 
     def init(params: Any) -> FactoredState:
-        """Returns zero second moments for the rows and the columns of each array."""
+        """Returns zero second moments: for an array [4, 8], rows [4, 1] and columns [1, 8]."""
         trees.refuse_complex(params, "AdamW with gradient compression")
 
-        def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
+        def zero_rows(x: Any) -> jax.Array:
+            shape = (*x.shape[:-1], 1) if x.ndim else ()
             return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))
 
-        # Shapes [..., 1] and [1, ..., 1, last axis]; the slice keeps a scalar's moment a scalar.
-        rows = jax.tree.map(lambda x: zeros(x, (*x.shape[:-1], 1)[: x.ndim]), params)
-        columns = jax.tree.map(lambda x: zeros(x, (1,) * (x.ndim - 1) + x.shape[-1:]), params)
+        def zero_columns(x: Any) -> jax.Array:
+            shape = (1,) * (x.ndim - 1) + x.shape[-1:]
+            return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))
+
+        rows = jax.tree.map(zero_rows, params)
+        columns = jax.tree.map(zero_columns, params)
         # They inherit their weights' sharding annotations, but an axis of size 1 cannot be sharded.
         rows, columns = annotations.unshard_single_elements((rows, columns))
         return FactoredState(jnp.zeros([], jnp.int32), rows, columns)
@@ -373,10 +381,11 @@ def _scale_by_factored_rms(
         """Updates one array's second moments, and computes its direction D from them."""
         wide = gradient.astype(rows.dtype)
         axes = tuple(range(wide.ndim))
+        leading_axes, last_axis = axes[:-1], axes[-1:]
         # Keep second moments per row and per column. Per-element estimates would be too noisy,
         # because each element is sent only a few times within the averaging window.
-        rows = b2 * rows + (1 - b2) * jnp.mean(wide**2, axes[-1:], keepdims=True)
-        columns = b2 * columns + (1 - b2) * jnp.mean(wide**2, axes[:-1], keepdims=True)
+        rows = b2 * rows + (1 - b2) * jnp.mean(wide**2, last_axis, keepdims=True)
+        columns = b2 * columns + (1 - b2) * jnp.mean(wide**2, leading_axes, keepdims=True)
         # V = rows * columns / mean(rows), as in Adafactor. The bias from initializing at zero
         # cancels in columns / mean(rows), so only `rows` needs Adam's bias correction.
         overall = jnp.mean(rows)

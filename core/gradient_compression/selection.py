@@ -95,6 +95,9 @@ def random_in_chunks(key: jax.Array, size: int, chunk: int) -> jax.Array:
 def positions(offsets: jax.Array, size: int, chunk: int) -> jax.Array:
     """Converts offsets within chunks to indices into the flattened array of `size` elements.
 
+    For 7 elements and chunks of 3, the chunks are (0, 2, 4), (1, 3, 5) and the remainder (6). The
+    offsets [2, 0, 0] thus give the indices [4, 1, 6].
+
     Returns:
         An int32 array with the shape of `offsets`, whose last axis has one entry per chunk.
     """
@@ -141,13 +144,18 @@ SORTED = Selection(
 
 
 def _largest(chunks: jax.Array) -> jax.Array:
-    """Returns the int32 row index of the largest magnitude in each column of a matrix."""
-    row_mask = (1 << max(len(chunks) - 1, 1).bit_length()) - 1  # enough low bits for a row index
+    """Returns the int32 row index of the largest magnitude in each column of a matrix.
+
+    This is an argmax at the cost of a plain maximum: each magnitude's lowest bits are replaced by
+    its row index, which the maximum carries along. For 100 rows, those are the lowest 7 bits.
+    """
+    index_bits = max(len(chunks) - 1, 1).bit_length()
+    index_mask = (1 << index_bits) - 1
     # Non-negative floats have the same order as their bit patterns do when read as integers.
-    bits = jax.lax.bitcast_convert_type(jnp.abs(chunks).astype(jnp.float32), jnp.int32)
-    rows = jax.lax.broadcasted_iota(jnp.int32, chunks.shape, 0)
-    magnitude_and_row = (bits & ~row_mask) | rows
-    return _max_rows(magnitude_and_row) & row_mask
+    magnitudes = jax.lax.bitcast_convert_type(jnp.abs(chunks).astype(jnp.float32), jnp.int32)
+    row_indices = jax.lax.broadcasted_iota(jnp.int32, chunks.shape, 0)
+    magnitude_and_index = (magnitudes & ~index_mask) | row_indices
+    return _max_rows(magnitude_and_index) & index_mask
 
 
 def _max_rows(x: jax.Array) -> jax.Array:

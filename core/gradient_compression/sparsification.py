@@ -142,8 +142,12 @@ def layer_rates(operations: optax.Params) -> optax.Params:
         {'convolution': 25.0, 'dense': 400.0}
     """
 
-    def rate(ratio):
-        return 25.0 if ratio >= 196 else 50.0 if ratio >= 128 else 400.0
+    def rate(operations_per_element):
+        if operations_per_element >= 196:
+            return 25.0
+        if operations_per_element >= 128:
+            return 50.0
+        return 400.0
 
     return jax.tree.map(rate, operations)
 
@@ -174,11 +178,12 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
             return collectives.psum(jnp.where(is_leader, x, jnp.zeros_like(x)), axis_name)
 
         # On accelerators, arrays of equal type and ratio are stacked, to launch fewer kernels.
-        # `groups.map` passes each group's ratio as the last argument.
         groups = stacks.Groups(arrays, rates)
         stacked = groups.stack(arrays)
-        indices = buckets.map_packed(broadcast, groups.map(selection.choose, stacked), axis_name)
-        return _mean_at(selection, indices, stacked, groups, memory, axis_name)
+        # All replicas run the same code, so each calls `selection.choose(array, rate)`.
+        own_indices = groups.map(selection.choose, stacked)
+        leader_indices = buckets.map_packed(broadcast, own_indices, axis_name)
+        return _mean_at(selection, leader_indices, stacked, groups, memory, axis_name)
 
     def traffic(arrays, rates, num_learners):
         return all_reduce_bytes(_message_bytes(selection, arrays, rates), num_learners)
@@ -206,9 +211,8 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
         positions = _locate(selection, indices, arrays, rates)
         values = _values(arrays, positions)
         gather = functools.partial(collectives.all_gather, axis_name=axis_name)
-        all_positions = _locate(
-            selection, buckets.map_packed(gather, indices, axis_name), arrays, rates
-        )
+        all_indices = buckets.map_packed(gather, indices, axis_name)  # [replicas, k] for each array
+        all_positions = _locate(selection, all_indices, arrays, rates)
         all_values = buckets.map_packed(gather, values, axis_name)
         sums = _add_in_order(arrays, all_positions, all_values)
         means = [x / jax.lax.axis_size(axis_name) for x in sums]
@@ -276,33 +280,16 @@ def gtop_k() -> Compressor:
             )
         own_positions = _choose(SORTED, arrays, rates)
         positions, values = own_positions, _values(arrays, own_positions)
-        for bit in range(n.bit_length() - 1):
-            # In each round, replicas whose indices differ in this bit swap their selections.
+        num_rounds = n.bit_length() - 1  # log2(n)
+        for bit in range(num_rounds):
+            # Partners differ in one bit. Of four replicas, 0-1 and 2-3 merge, and then 0-2 and 1-3.
             partners = tuple(i ^ (1 << bit) for i in range(n))
-            swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
-            received = zip(
-                arrays,
-                buckets.map_packed(swap, positions, axis_name),
-                buckets.map_packed(swap, values, axis_name),
-                strict=True,
-            )
-            sums = [
-                _scatter(x, where, value) + _scatter(x, *other)
-                for (x, *other), where, value in zip(received, positions, values, strict=True)
-            ]
+            sums = _add_partner_values(arrays, positions, values, partners, axis_name)
             positions = _choose(SORTED, sums, rates)
             values = _values(sums, positions)
-        # A replica's element counts as sent only if its index is among the final k.
-        ones = [jnp.ones(len(where), jnp.int8) for where in positions]
-        final_masks = _scatter_all(arrays, positions, ones)
-        sent_flags = [
-            mask.reshape(-1)[where] for mask, where in zip(final_masks, own_positions, strict=True)
-        ]
-        rest = [
-            x.reshape(-1).at[where].multiply(1 - is_sent).reshape(x.shape)
-            for x, where, is_sent in zip(arrays, own_positions, sent_flags, strict=True)
-        ]
-        return Reduced([x / n for x in _scatter_all(arrays, positions, values)], rest, memory)
+        rest = _without_survivors(arrays, own_positions, final_positions=positions)
+        means = [total / n for total in _scatter_all(arrays, positions, values)]
+        return Reduced(means, rest, memory)
 
     def traffic(arrays, rates, num_learners):
         return math.log2(num_learners) * _message_bytes(SORTED, arrays, rates)
@@ -371,21 +358,66 @@ def _mean_at(
 ) -> Reduced:
     """Averages the elements at `indices`, which must be equal on all replicas.
 
-    `groups` has grouped the arrays by type and compression ratio. `indices` and `arrays` have one
-    entry per group, in which an accelerator stacks the group's members.
+    The means are zero at all other positions, and the unsent rest is zero at these.
+
+    To launch fewer kernels on accelerators, `groups` has stacked the arrays of equal type and
+    ratio, so `indices` and `arrays` have one entry per stack. ``groups.map(f, a, b)`` calls
+    ``f(a_i, b_i, rate)`` for each original array i, and ``groups.unstack`` undoes the stacking.
     """
-    # `groups.map` calls a function for each array, with the ratio as its last argument.
-    positions = groups.map(
-        lambda x, own, rate: selection.locate(own, x.size, rate), arrays, indices
+
+    def locate(x, compact_indices, rate):
+        return selection.locate(compact_indices, x.size, rate)
+
+    positions = groups.map(locate, arrays, indices)
+    own_values = groups.map(lambda x, where, _rate: _take(x, where), arrays, positions)
+    average = functools.partial(reductions.mean_over_learners, axis_name=axis_name)
+    mean_values = buckets.map_packed(average, own_values, axis_name)
+    means = groups.map(
+        lambda x, where, values, _rate: _scatter(x, where, values), arrays, positions, mean_values
     )
-    values = groups.map(lambda x, where, _: _take(x, where), arrays, positions)
-    mean = functools.partial(reductions.mean_over_learners, axis_name=axis_name)
-    means = buckets.map_packed(mean, values, axis_name)
-    sparse_means = groups.map(
-        lambda x, where, mean, _: _scatter(x, where, mean), arrays, positions, means
-    )
-    rest = groups.map(lambda x, where, _: _clear(x, where), arrays, positions)
-    return Reduced(groups.unstack(sparse_means), groups.unstack(rest), memory)
+    rest = groups.map(lambda x, where, _rate: _clear(x, where), arrays, positions)
+    return Reduced(groups.unstack(means), groups.unstack(rest), memory)
+
+
+def _add_partner_values(
+    arrays: list[jax.Array],
+    positions: list[jax.Array],
+    values: list[jax.Array],
+    partners: tuple[int, ...],
+    axis_name: str,
+) -> list[jax.Array]:
+    """Swaps sparse arrays, `values` at `positions`, with a partner, and returns the dense sums.
+
+    Replica i's partner is ``partners[i]``. `arrays` only give the shapes of the results.
+    """
+    swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
+    partner_positions = buckets.map_packed(swap, positions, axis_name)
+    partner_values = buckets.map_packed(swap, values, axis_name)
+    sums = []
+    for i, x in enumerate(arrays):
+        own = _scatter(x, positions[i], values[i])
+        received = _scatter(x, partner_positions[i], partner_values[i])
+        sums.append(own + received)
+    return sums
+
+
+def _without_survivors(
+    arrays: list[jax.Array], own_positions: list[jax.Array], final_positions: list[jax.Array]
+) -> list[jax.Array]:
+    """Returns gTop-k's unsent rest: zeroes the elements that were sent and survived all merges.
+
+    If this replica sent positions 1 and 5 of an array, and the final top k are 5 and 7, only
+    element 5 is zeroed. Element 1 was dropped on the way, so it stays in the residual.
+    """
+    ones = [jnp.ones(len(where), jnp.int8) for where in final_positions]
+    final_masks = _scatter_all(arrays, final_positions, ones)  # 1 at the final positions, else 0
+    survived_flags = [
+        mask.reshape(-1)[where] for mask, where in zip(final_masks, own_positions, strict=True)
+    ]
+    return [
+        x.reshape(-1).at[where].multiply(1 - survived).reshape(x.shape)
+        for x, where, survived in zip(arrays, own_positions, survived_flags, strict=True)
+    ]
 
 
 def _values(arrays, positions) -> list[jax.Array]:
@@ -407,8 +439,13 @@ def _add_in_order(arrays, positions, values) -> list[jax.Array]:
     """
 
     def add_replica(sums, message):
-        rows = zip(sums, *message, strict=True)
-        return [x.at[where].add(value, unique_indices=True) for x, where, value in rows], None
+        """Adds one replica's k values to the flat sum of each array."""
+        its_positions, its_values = message
+        new_sums = [
+            total.at[where].add(addends, unique_indices=True)
+            for total, where, addends in zip(sums, its_positions, its_values, strict=True)
+        ]
+        return new_sums, None
 
     zeros = [jnp.zeros(x.size, x.dtype) for x in arrays]
     sums, _ = varying.scan(add_replica, zeros, (positions, values))
@@ -416,6 +453,7 @@ def _add_in_order(arrays, positions, values) -> list[jax.Array]:
 
 
 def _scatter_all(arrays, positions, values) -> list[jax.Array]:
+    """Returns zeros shaped like each of `arrays`, with its `values` at its flat `positions`."""
     return list(map(_scatter, arrays, positions, values))
 
 

@@ -76,6 +76,7 @@ class Sawb(Quantizer):
             )
 
     def _passes(self):
+        """Whether the gradient also reaches values beyond the clipping threshold."""
         return self.straight_through
 
     def threshold(self, params, x, axes):
@@ -95,6 +96,7 @@ class MaxAbs(Quantizer):
     kind = "max_abs"
 
     def _passes(self):
+        """Returns True: the straight-through gradient is 1 everywhere, as nothing is clipped."""
         return True
 
 
@@ -112,7 +114,7 @@ class Fixed(Quantizer):
             raise ValueError(f"`clip` must be positive, got {self.clip}.")
 
     def threshold(self, params, x, axes):
-        """See `Quantizer.threshold`."""
+        """Returns the constant clipping threshold, as a scalar in the dtype of `x`."""
         return jnp.asarray(self.clip, x.dtype)
 
 
@@ -124,14 +126,19 @@ class LearnedStepSize(RangeFromData):
 
     @property
     def max_abs_code(self):
-        """See `Quantizer.max_abs_code`: two's complement has one code more below zero."""
+        """The largest magnitude of a quantized value: 8 for 4 bits, which run from -8 to 7."""
         return self.levels + 1
 
     def measure(self, x):
-        """Returns each block's initial step size, 2 mean |x| / sqrt(highest code)."""
+        """Returns the initial parameters for sample data `x`: one step size for each block.
+
+        LSQ starts from 2 mean |x| / sqrt(highest code); at 4 bits, the highest code is 7.
+        """
         blocked = self._split(x)
-        mean = jnp.mean(jnp.abs(blocked), axis=self._axes(blocked), keepdims=True)
-        return {"step_size": self.blocks.squeeze(2 * mean / math.sqrt(self.levels))}
+        within_block = self._axes(blocked)
+        mean_magnitude = jnp.mean(jnp.abs(blocked), axis=within_block, keepdims=True)
+        step_size = 2 * mean_magnitude / math.sqrt(self.levels)
+        return {"step_size": self.blocks.squeeze(step_size)}
 
     def widen_empty(self, params: Params, limit: float) -> Params:
         """Replaces each zero step size with the one whose range is [-limit, limit]."""
@@ -139,11 +146,17 @@ class LearnedStepSize(RangeFromData):
         return {"step_size": jnp.where(step_size == 0, limit / self.levels, step_size)}
 
     def _range(self, params, blocked):
-        """Returns the learned scale, with LSQ's gradient factor, and the integer bounds."""
-        scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)  # broadcasts to `blocked`
-        per_block = blocked.size / max(scale.size, 1)  # the elements that share one scale
-        factor = 1 / math.sqrt(per_block * self.levels)
-        return positive(scale_gradient(scale, factor)), -self.levels - 1, self.levels
+        """Returns the scale, broadcastable to `blocked`, and the lowest and the highest code.
+
+        The scale's gradient sums over all elements of its block. LSQ shrinks that gradient, so that
+        one learning rate suits both the scale and the weights.
+        """
+        lowest_code, highest_code = -self.levels - 1, self.levels
+        scale = self.blocks.unsqueeze(params["step_size"], blocked.ndim)
+        elements_per_block = blocked.size / max(scale.size, 1)
+        gradient_factor = 1 / math.sqrt(elements_per_block * highest_code)
+        scale = scale_gradient(scale, gradient_factor)  # The value stays the same.
+        return positive(scale), lowest_code, highest_code
 
 
 DYNAMIC = (Sawb, MaxAbs)  # their scale is recomputed for each tensor

@@ -86,19 +86,25 @@ Tensor = jax.Array | Quantized
 
 
 def dequantize(tensor: Tensor) -> jax.Array:
-    """The floats codes * scale, in the dtype of the scale; an array is returned unchanged."""
+    """Returns the floats codes * scale, in the dtype of the scale; an array is returned unchanged.
+
+    A group-wise scale is repeated for each input of its group: for four inputs, the scales (a, b)
+    become (a, a, b, b).
+    """
     if not isinstance(tensor, Quantized):
         return tensor
     codes, scale = tensor.codes.astype(tensor.scale.dtype), tensor.scale
     if scale.ndim == 0:
         return codes * scale
-    if scale.ndim == 1:  # groups along the last axis of an activation
-        per_input = jnp.repeat(scale, codes.shape[-1] // len(scale))
+    if scale.ndim == 1:  # an activation [..., in] with scales [groups]
+        group_size = codes.shape[-1] // len(scale)
+        per_input = jnp.repeat(scale, group_size)
         return codes * per_input.reshape((1,) * (codes.ndim - 1) + (-1,))
+    # A weight [..., in, out] with scales [..., groups, 1 or out], or another that broadcasts.
     groups = scale.shape[-2]
-    # A weight [..., in, out] with one scale per group of inputs: repeat it for each input.
     if groups not in (1, codes.shape[-2]):
-        scale = jnp.repeat(scale, codes.shape[-2] // groups, axis=-2)
+        group_size = codes.shape[-2] // groups
+        scale = jnp.repeat(scale, group_size, axis=-2)
     return codes * _expand_to_rank(scale, codes.ndim)
 
 
@@ -155,9 +161,10 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
 
 
 def unmarked_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
-    """Like `matmul`, without the named scope that `audit` reads.
+    """Computes ``x @ weight`` like `matmul`, without the named scope that `audit` reads.
 
-    `dtype` is the one in which the float model multiplies, see `precision`.
+    `dtype` is that of the unquantized model. If it is bfloat16, accelerators compute float matmuls
+    in it, for speed.
     """
     if isinstance(x, Quantized) and isinstance(weight, Quantized):
         return _exact_product(x, weight, dtype)
@@ -167,13 +174,17 @@ def unmarked_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
 
 
 def product_of_numbers(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
-    """Dequantizes both operands, and multiplies them in float."""
+    """Dequantizes both operands, and computes ``x @ weight`` in floating point.
+
+    `dtype` is that of the unquantized model. If it is bfloat16, accelerators multiply in it.
+    """
     x, weight = dequantize(x), dequantize(weight)
-    product = in_model_dtype(_product, dtype)
-    if weight.ndim == 2 < x.ndim:  # XLA takes twice as long to sum a gradient over several axes
-        rows = x.reshape(-1, x.shape[-1])
-        return product(rows, weight).reshape(*x.shape[:-1], weight.shape[-1])
-    return product(x, weight)
+    float_matmul = in_model_dtype(_product, dtype)
+    if weight.ndim == 2 and x.ndim > 2:
+        # Merge the batch axes: XLA takes twice as long to sum a gradient over several axes.
+        flat_x = x.reshape(-1, x.shape[-1])
+        return float_matmul(flat_x, weight).reshape(*x.shape[:-1], weight.shape[-1])
+    return float_matmul(x, weight)
 
 
 def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
@@ -193,14 +204,22 @@ def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 @_matrix_product.defjvp
 def _matrix_product_jvp(primals, tangents):
-    """Returns x W and dx W + x dW, written so that the backward pass is fast on a CPU."""
-    # The weight's gradient sums over rows, which a CPU does twice as fast along a contiguous axis.
-    # So the narrower of x and the output gradient is transposed.
+    """Returns x W and its tangent dx W + x dW, written so that the backward pass is fast on a CPU.
+
+    JAX derives the weight's gradient, x^T dy, from the term x dW. That gradient sums over the batch
+    axis, which a CPU does twice as fast if the axis is contiguous in an operand. So the smaller of
+    x [batch, in] and dy [batch, out] is transposed in memory; `_cpu_barrier` forces that copy.
+    """
     (x, weight), (dx, dweight) = primals, tangents
-    if weight.shape[0] <= weight.shape[1]:
-        x_dweight = jnp.tensordot(_cpu_barrier(x.T), dweight, (0, 0))
+    num_inputs, num_outputs = weight.shape
+    # Both branches compute x @ dweight.
+    if num_inputs <= num_outputs:
+        x_transposed = _cpu_barrier(x.T)
+        x_dweight = jnp.tensordot(x_transposed, dweight, (0, 0))
     else:
-        x_dweight = _cpu_barrier(_cpu_barrier(dweight.T) @ x.T).T
+        # In the backward pass, the barrier on this [out, batch] product applies to dy^T.
+        product_transposed = _cpu_barrier(dweight.T) @ x.T
+        x_dweight = _cpu_barrier(product_transposed).T
     return x @ weight, dx @ weight + x_dweight
 
 
@@ -215,13 +234,17 @@ def _is_packed_matrix(weight: Quantized) -> bool:
 
 @functools.partial(lasting_jvp, nondiff_argnums=(2,))
 def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
-    """Multiplies float inputs by a packed weight, in the native kernel where it can run."""
+    """Computes ``x @ weight`` for float `x` and a packed weight, by the native kernel if possible.
+
+    `dtype` is that of the unquantized model, and matters only to the fallback and the gradient.
+    """
 
     def fallback(weight: Quantized, x: jax.Array) -> jax.Array:
         """Computes the same matmul in JAX, wherever the native kernel cannot run."""
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
             return product_of_numbers(x, weight, dtype)
-        # Codes of 8 bits are exact in bfloat16, their dequantized values are not.
+        # 8-bit integers are exact in bfloat16, but dequantized weights are not. So multiply by the
+        # integers and scale afterward, which is possible with a single group.
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
         return sums * _expand_to_rank(weight.scale.reshape(-1), sums.ndim)
 
@@ -232,8 +255,10 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
 @_packed_product.defjvp
 def _packed_product_jvp(dtype, primals, tangents):
     """Differentiates `_packed_product` as the matmul with the dequantized weight."""
-    in_floats = functools.partial(product_of_numbers, dtype=dtype)
-    return _packed_product(*primals, dtype), jax.jvp(in_floats, primals, tangents)[1]
+    float_matmul = functools.partial(product_of_numbers, dtype=dtype)
+    output = _packed_product(*primals, dtype)
+    _, output_tangent = jax.jvp(float_matmul, primals, tangents)
+    return output, output_tangent
 
 
 @jax.custom_vjp
@@ -243,8 +268,12 @@ def _bfloat16_matmul(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 
 def _bfloat16_matmul_backward(operands, gradient: jax.Array):
-    # Plain autodiff would compute these products in float32.
-    dx, dweight = jax.vjp(jnp.matmul, *operands)[1](gradient.astype(jnp.bfloat16))
+    """Returns the gradients of x and the weight, given both in bfloat16 and the output's gradient.
+
+    Plain autodiff would compute these two matmuls in float32, which is slower.
+    """
+    _, pullback = jax.vjp(jnp.matmul, *operands)
+    dx, dweight = pullback(gradient.astype(jnp.bfloat16))
     return dx.astype(jnp.float32), dweight
 
 
@@ -258,9 +287,12 @@ _bfloat16_matmul.defvjp(
 # multiply group by group once more.
 @functools.partial(lasting_vjp, nondiff_argnums=(2,))
 def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
-    """Multiplies two quantized tensors as integers, and applies their scales to the sums."""
+    """Computes ``x @ weight`` on the integer codes, and applies both scales to the sums.
+
+    A group is a range of the contracted axis that has one scale. With a single group, the scales
+    factor out of the whole sum. With several, each group needs an integer matmul of its own.
+    """
     del dtype  # Only the backward pass uses it.
-    # A group is a range of the contracted axis that has one scale; see `Quantized` for the shapes.
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1
     groups = max(groups_x, _groups(weight))
     if x.scale.ndim > 1 and x.scale.shape[-1] not in (1, groups):
@@ -274,16 +306,29 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     )
     if groups == 1:
         sums = integer_matmul(x.codes, weight.codes)
-        # If `x` is a vector, the sums have no axis of rows, so the scale must lose its own.
-        scale_w = weight.scale[..., 0, :] if x.ndim == 1 < weight.scale.ndim else weight.scale
+        scale_w = weight.scale
+        if x.ndim == 1 and scale_w.ndim > 1:
+            scale_w = scale_w[..., 0, :]  # The sums of a vector are [..., out], not [..., 1, out].
         return sums * (_expand_to_rank(x.scale, sums.ndim) * _expand_to_rank(scale_w, sums.ndim))
-    # The native kernel needs a packed weight, and applies only the weight's group-wise scales.
-    if not _is_packed_matrix(weight) or x.scale.shape[-1:] not in ((), (1,)):
-        return _groupwise_matmul(x, weight, groups, integer_matmul)
+    is_x_ungrouped = x.scale.ndim == 0 or x.scale.shape[-1] == 1
+    if _is_packed_matrix(weight) and is_x_ungrouped:
+        return _native_groupwise_matmul(x, weight, groups, integer_matmul)
+    return _groupwise_matmul(x, weight, groups, integer_matmul)
+
+
+def _native_groupwise_matmul(
+    x: Quantized, weight: Quantized, groups: int, integer_matmul: Callable[..., jax.Array]
+) -> jax.Array:
+    """Computes ``x @ weight`` in the native kernel, for a packed weight with group-wise scales.
+
+    The kernel applies only the weight's scales. That of `x` is applied to the result, so it must be
+    the same in all groups.
+    """
 
     def fallback(weight: Quantized, codes_x: jax.Array) -> jax.Array:
-        # The fallback where the kernel cannot run. As there, the scale of `x` is applied last.
-        return _groupwise_matmul(Quantized(codes_x, jnp.ones(())), weight, groups, integer_matmul)
+        """Computes the kernel's result in JAX, wherever the kernel cannot run."""
+        unscaled_x = Quantized(codes_x, jnp.ones(()))
+        return _groupwise_matmul(unscaled_x, weight, groups, integer_matmul)
 
     codes = cast(PackedCodes, weight.codes)
     sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, Partial(fallback, weight))
@@ -291,7 +336,10 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
 
 
 def _exact_product_backward(dtype: Any, operands: Any, gradient: jax.Array):
-    return jax.vjp(functools.partial(product_of_numbers, dtype=dtype), *operands)[1](gradient)
+    """Returns the gradients of both operands, as if they were dequantized and then multiplied."""
+    float_matmul = functools.partial(product_of_numbers, dtype=dtype)
+    _, pullback = jax.vjp(float_matmul, *operands)
+    return pullback(gradient)
 
 
 _exact_product.defvjp(
@@ -301,44 +349,60 @@ _exact_product.defvjp(
 
 
 def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
-    """Multiplies quantized values exactly; 8-bit sums beyond 2^24 are rounded once."""
+    """Computes the integer matmul ``x @ w``, given bounds on the magnitudes of both operands.
+
+    The result is exact, except that float32 rounds sums beyond 2^24 once, as can occur at 8 bits.
+    """
     if isinstance(w, PackedCodes):
         return w.exact_sums(x, max_abs_x, max_abs_w)
     return exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
 
 def _groups(weight: Quantized) -> int:
+    """Returns how many groups of inputs have scales of their own in a weight [..., in, out]."""
     return weight.scale.shape[-2] if weight.scale.ndim >= 2 else 1
 
 
-def _groupwise_matmul(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array:
-    """Multiplies with group-wise scales: sums one exact, scaled matmul per group of inputs."""
+def _groupwise_matmul(
+    x: Quantized, weight: Quantized, groups: int, integer_matmul: Callable[..., jax.Array]
+) -> jax.Array:
+    """Computes ``x @ weight`` where the scales change along the contracted axis.
+
+    The result is the sum over groups g of (codes_x[g] @ codes_w[g]) * scale_x[g] * scale_w[g]. For
+    x [5, 64], a weight [64, 10] and 2 groups, it adds two scaled matmuls of [5, 32] by [32, 10].
+    """
     if weight.ndim != 2:
         raise ValueError(
             "`weight` must be one matrix (2-D) in a matmul with group-wise scales, got shape "
             f"{weight.shape}. Map over the leading axes with `jax.vmap`."
         )
-    *rows, inputs = x.shape
+    *batch_shape, inputs = x.shape
     outputs = weight.shape[-1]
-    by_row = x.codes.reshape(-1, inputs)  # on explicit axes, no reshape may both join and split
-    # The scan multiplies [groups, rows, in / groups] by [groups, in / groups, out].
-    codes_x = jnp.moveaxis(by_row.reshape(-1, groups, inputs // groups), 1, 0)
+    group_size = inputs // groups
+
+    # All four operands get a leading axis of groups, over which the scan runs.
+    # Two reshapes, since under explicit sharding one cannot both merge and split axes.
+    codes_x = x.codes.reshape(-1, inputs).reshape(-1, groups, group_size)
+    codes_x = jnp.moveaxis(codes_x, 1, 0)  # [groups, batch, group_size]
     unpacked = weight.codes.astype(jnp.int8) if _is_packed_matrix(weight) else weight.codes
-    codes_w = unpacked.reshape(groups, inputs // groups, outputs)
-    scale_x = jnp.broadcast_to(x.scale, (*rows, groups)).reshape(-1, groups)
-    scale_x = scale_x.T[..., None]  # [groups, rows, 1]
-    scale_w = weight.scale.reshape((-1, 1, weight.scale.shape[-1] if weight.scale.ndim else 1))
-    scale_w = jnp.broadcast_to(scale_w, (groups, *scale_w.shape[1:]))  # [groups, 1, 1 or out]
+    codes_w = unpacked.reshape(groups, group_size, outputs)
+    scale_x = jnp.broadcast_to(x.scale, (*batch_shape, groups)).reshape(-1, groups)
+    scale_x = scale_x.T[..., None]  # [groups, batch, 1]
+    scales_per_group = weight.scale.shape[-1] if weight.scale.ndim else 1  # 1 or `outputs`
+    scale_w = weight.scale.reshape((-1, 1, scales_per_group))
+    scale_w = jnp.broadcast_to(scale_w, (groups, 1, scales_per_group))
 
-    def add(total, group):
+    def add_group(total, group):
         codes_x, codes_w, scale_x, scale_w = group
-        return total + product(codes_x, codes_w) * (scale_x * scale_w), None
+        return total + integer_matmul(codes_x, codes_w) * (scale_x * scale_w), None
 
-    # [rows, out], with the sharding and the varying axes of a product, as a scan demands.
-    zeros = jnp.zeros_like(codes_x[0, :, :1] * codes_w[0, :1], float)
+    # A scan's carry must keep its type, which includes the sharding. Zeros like this outer product
+    # [batch, outputs] are sharded as the matmuls are, whereas `jnp.zeros` would not be.
+    outer_product = codes_x[0, :, :1] * codes_w[0, :1]
+    zeros = jnp.zeros_like(outer_product, float)
     unroll = groups if groups <= FEW else 1
-    total, _ = jax.lax.scan(add, zeros, (codes_x, codes_w, scale_x, scale_w), unroll=unroll)
-    return total.reshape(*rows, outputs)
+    total, _ = jax.lax.scan(add_group, zeros, (codes_x, codes_w, scale_x, scale_w), unroll=unroll)
+    return total.reshape(*batch_shape, outputs)
 
 
 def _expand_to_rank(scale: jax.Array, ndim: int) -> jax.Array:
@@ -373,7 +437,10 @@ def pack_leaf(leaf: Any) -> Any:
 
 
 def mark(name: str, weight: Tensor, x: Tensor | None) -> AbstractContextManager[Any]:
-    """Returns the named scope that labels a matmul for `audit`; `x` is None for a lookup."""
+    """Returns the named scope that labels a matmul for `audit`; `x` is None for a lookup.
+
+    A 4-bit weight "dense/kernel" with float inputs gets the scope "quantized[dense.kernel|w4|x32]".
+    """
 
     def bits_of(tensor: Tensor | None) -> int:
         if tensor is None:

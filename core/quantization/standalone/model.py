@@ -89,26 +89,15 @@ class StandaloneModel(PretrainedNetwork):
         Raises:
             ValueError: if an index lies beyond its table, or an answer to a list holds NaN.
         """
-        if self.reader is None or (len(inputs) == 1 and isinstance(inputs[0], Mapping)):
+        are_named_arrays = len(inputs) == 1 and isinstance(inputs[0], Mapping)
+        if self.reader is None or are_named_arrays:  # There is nothing to preprocess.
             return self._run_graph(*inputs)
         if len(inputs) != 1 or isinstance(inputs[0], str | os.PathLike) or not len(inputs[0]):
             raise TypeError(
                 "call this model with a single non-empty list of inputs, as in model([x])."
             )
         assert self.head is not None
-        items = list(inputs[0])
-        answers: list[Any] = [None] * len(items)
-        # The reader preprocesses and regroups the items; `positions` are their indices in `items`.
-        # A batch may have further rows of padding, which `zip` drops.
-        for positions, batch in self.reader.batches(items):
-            for row, (position, x) in enumerate(zip(positions, self._answer(batch), strict=False)):
-                # The attention mask tells which tokens or frames of the answer are padding.
-                answers[position] = self.head.trim(x, batch[MASK][row]) if MASK in batch else x
-                if np.isnan(answers[position]).any():  # whose `argmax` would be the first label
-                    raise ValueError(
-                        f"the model gives NaN for the input at index {position}, "
-                        f"{items[position]!r:.60}. Remove that input from the list."
-                    )
+        answers = self._answer_in_batches(list(inputs[0]))
         # Answers per token or per frame differ in length, so they cannot be stacked.
         return answers if self.head.kind in ("tokens", "ctc", "span") else np.array(answers)
 
@@ -125,14 +114,16 @@ class StandaloneModel(PretrainedNetwork):
             )
         labels, logits = self.head.labels, self(inputs)
         if self.head.kind == "class":  # exactly one label per input
-            return [labels[number] for number in logits.argmax(-1)]
-        if self.head.kind == "classes":  # any number: those with a probability above one half
-            return [
-                [labels[number] for number in np.flatnonzero(row > 0).tolist()] for row in logits
-            ]
+            return [labels[index] for index in logits.argmax(-1)]
+        if self.head.kind == "classes":  # multi-label: a positive logit is a probability above 1/2
+            indices_by_input = [np.flatnonzero(row > 0).tolist() for row in logits]
+            return [[labels[index] for index in indices] for indices in indices_by_input]
         assert isinstance(self.reader, TextReader)
-        rows = zip(inputs, self.reader.encode(inputs), logits, strict=True)
-        return [_answers.label_words(*row, labels) for row in rows]
+        encodings = self.reader.encode(inputs)  # They map tokens back to words.
+        return [
+            _answers.label_words(text, encoding, token_logits, labels)
+            for text, encoding, token_logits in zip(inputs, encodings, logits, strict=True)
+        ]
 
     def transcribe(self, sounds: Sequence[Any]) -> list[str]:
         """Decodes each recording, a path or a waveform, by the best path of CTC."""
@@ -151,13 +142,14 @@ class StandaloneModel(PretrainedNetwork):
         if isinstance(pairs, str) or any(isinstance(pair, str) for pair in pairs):
             raise TypeError("`pairs` must be a list of string pairs, as in [(question, passage)].")
         assert isinstance(self.reader, TextReader)
-        most = self.reader.max_length
-        # Truncate at one token more than the model accepts, to see which pairs are too long.
-        encodings = self.reader.cut_at(most + 1).encode(pairs)
-        if any(len(encoding) > most for encoding in encodings):  # The answer may be in the rest.
+        max_tokens = self.reader.max_length
+        # Truncating a passage could remove the answer, so a pair that is too long is an error. The
+        # tokenizer always truncates; a limit of one token more reveals such pairs.
+        encodings = self.reader.cut_at(max_tokens + 1).encode(pairs)
+        if any(len(encoding) > max_tokens for encoding in encodings):
             raise ValueError(
-                f"a question and its passage together must have at most {most} tokens; split the "
-                "passage into shorter parts."
+                f"a question and its passage together must have at most {max_tokens} tokens; split "
+                "the passage into shorter parts."
             )
         rows = zip(pairs, encodings, self(pairs), strict=True)
         return [_answers.find_span(pair[1], encoding, logits) for pair, encoding, logits in rows]
@@ -168,34 +160,57 @@ class StandaloneModel(PretrainedNetwork):
         params = self.params | {_DESCRIPTION: jax.device_put(description)}
         PretrainedNetwork(self.function, params, self.report).save(path)
 
+    def _answer_in_batches(self, items: list[Any]) -> list[Any]:
+        """Returns the model's output for each text, image or recording, in the given order."""
+        assert self.reader is not None
+        assert self.head is not None
+        answers: list[Any] = [None] * len(items)
+        # The reader preprocesses and regroups the items; `positions` are their indices in `items`.
+        for positions, batch in self.reader.batches(items):
+            batch_answers = self._answer(batch)
+            # The batch may have been padded with further examples, which `zip` drops.
+            for row, (position, answer) in enumerate(zip(positions, batch_answers, strict=False)):
+                if MASK in batch:  # The attention mask shows which tokens or frames are padding.
+                    answer = self.head.trim(answer, batch[MASK][row])
+                if np.isnan(answer).any():  # `argmax` would silently choose the first label.
+                    raise ValueError(
+                        f"the model gives NaN for the input at index {position}, "
+                        f"{items[position]!r:.60}. Remove that input from the list."
+                    )
+                answers[position] = answer
+        return answers
+
     def _answer(self, batch: Batch) -> np.ndarray:
-        """Runs the graph and its head on one batch; if a validity check fails, finds out which."""
+        """Returns the embeddings, logits or scores of one preprocessed batch.
+
+        Compiled code cannot raise, so it returns a flag that says whether all input checks passed.
+        Only if one failed does a slower variant run, to raise an error that names it.
+        """
         function = self._graph_function
-        named_inputs = function.name_inputs(
-            self.params, {x.name: batch[x.name] for x in function.inputs}
-        )
+        graph_inputs = {declared.name: batch[declared.name] for declared in function.inputs}
+        named_inputs = function.name_inputs(self.params, graph_inputs)
 
         def answer(params: Any, *arrays: Any) -> list[jax.Array]:
+            """Runs the graph and the head; `arrays` are the values of `named_inputs`, in order."""
             assert self.head is not None
             traced_inputs = dict(zip(named_inputs, arrays, strict=True))
             outputs, is_valid = function.run_with_validity(params, traced_inputs)
             return [self.head.answer(outputs, traced_inputs), is_valid]
 
         arrays = [*named_inputs.values()]
-        # The first input's shape is the key under which the compiled function is cached.
-        answers, is_valid = self._programs.run(answer, self._weights, arrays[0].shape, *arrays)
-        if not np.asarray(is_valid):  # which is faster than JAX's own conversion
-            # Run again with each check reported separately, to raise the error of the failed one.
+        cache_key = arrays[0].shape  # `answer` is compiled once for each shape.
+        answers, is_valid = self._programs.run(answer, self._weights, cache_key, *arrays)
+        if not np.asarray(is_valid):  # faster than `bool` of a JAX array
             function.run_and_verify(self._run_with_checks, self.params, named_inputs)
         return np.asarray(answers)
 
     def _run_graph(self, *inputs: Any) -> Any:
-        """Runs the graph on raw arrays; a concrete call verifies the graph's checks."""
+        """Runs the graph without preprocessing or head; outside ``jit``, invalid inputs raise."""
         function = self._graph_function
         named_inputs = function.name_inputs(self.params, *inputs)
         outputs, is_valid = self._run_with_validity(self.params, named_inputs)
         if any(isinstance(x, Tracer) for x in jax.tree.leaves(outputs)):
-            return outputs  # to a caller's own program, which stays pure
+            return outputs  # The caller is tracing, so `is_valid` has no value to test.
         # If a check has failed, or a float64 input needs more digits than float32 has, run again
         # with each check reported separately, to raise an error that names the cause.
         if not np.asarray(is_valid) or function.loses_units(named_inputs):
@@ -209,6 +224,7 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _run_with_validity(self) -> Callable[..., Any]:
+        """The compiled graph, which returns its outputs and whether all input checks passed."""
         return Inference(network.deployed(self._graph_function.run_with_validity))
 
     @functools.cached_property
@@ -218,12 +234,16 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _weights(self) -> compiled.Weights:
+        """The parameters as `_programs` passes them; small ones become compile-time constants."""
         return compiled.Weights(self.params, embeds_small=True)
 
     @functools.cached_property
     def _programs(self) -> compiled.ProgramCache:
-        # The compiled code depends on the graph, and on whether the native kernels are available.
-        variant = f"{hashlib.sha256(self._description).hexdigest()} {calls.register()}"
+        # The compiled code depends on both of these, so they are part of the cache key.
+        """This model's compiled functions, cached on disk so that later processes start fast."""
+        graph_digest = hashlib.sha256(self._description).hexdigest()
+        has_native_kernels = calls.register()
+        variant = f"{graph_digest} {has_native_kernels}"
         folder = caching.cache_dir() / "standalone" / "programs"
         return compiled.ProgramCache(folder, _SOURCES, for_inference, variant)
 
@@ -287,7 +307,11 @@ def load_pretrained(
         return packed_layers.load(path, apply)
     if apply is not None:
         return network.load_pretrained(path, apply, like)
-    # Without `apply`, the file must hold its own graph, as one more tensor among the parameters.
+    return _load_standalone(path)
+
+
+def _load_standalone(path: str | os.PathLike[str]) -> StandaloneModel:
+    """Loads a file that holds its own graph, as compressed JSON in a tensor among the weights."""
     loaded = network.load_pretrained(path, _no_function)
     if not isinstance(loaded.params, dict) or _DESCRIPTION not in loaded.params:
         raise ValueError(
@@ -296,6 +320,8 @@ def load_pretrained(
         )
     params = dict(loaded.params)
     text = _unpack_description(path, np.asarray(params.pop(_DESCRIPTION)).tobytes())
+    # `refuse_damage` turns parsing errors into a ValueError that calls the file damaged. A newer
+    # format is not damage, so that error is raised between the two blocks.
     with packed_file.refuse_damage(path, weight_file.KIND):
         description = json.loads(text)
         is_known = description["format"] in (FORMAT, *_EARLIER_FORMATS)
@@ -314,17 +340,26 @@ def load_pretrained(
 def _make_reader(
     description: Mapping[str, Any], function: GraphFunction, params: Mapping[str, Any]
 ) -> TextReader | ImageReader | SoundReader | None:
-    """Makes the reader of a file, which prepares inputs as the release that wrote it did."""
-    readers = (kind(**description[key]) for key, kind in _READERS.items() if key in description)
-    reader = next(readers, None)
-    if isinstance(reader, TextReader) and description["format"] in _EARLIER_FORMATS:
-        # These may allow more tokens than the model has positions for, which gave NaN.
-        length = limit_length(function.graph, params, reader.max_length, reader.pad_id)
-        return reader.cut_at(length)
-    if isinstance(reader, ImageReader) and description["format"] in _EARLIER_FORMATS:
-        # These formats store no preprocessing rules; they imply those of release 0.4 or 0.5.
-        is_of_0_4 = description["format"] == "gossamer-standalone-1"
-        return dataclasses.replace(reader, rules=ImageRules.V0_4 if is_of_0_4 else ImageRules.V0_5)
+    """Builds the preprocessor that a file describes; None if the model takes plain arrays.
+
+    A file of an earlier format lacks some settings, which are filled in here.
+    """
+    reader = None
+    for key, reader_class in _READERS.items():
+        if key in description:
+            reader = reader_class(**description[key])
+            break
+    if description["format"] not in _EARLIER_FORMATS:
+        return reader
+    if isinstance(reader, TextReader):
+        # The stored limit may exceed the model's position embeddings, which would give NaN.
+        max_tokens = limit_length(function.graph, params, reader.max_length, reader.pad_id)
+        return reader.cut_at(max_tokens)
+    if isinstance(reader, ImageReader):
+        # Preprocess images as the release that wrote this format did, 0.4 or 0.5.
+        is_first_format = description["format"] == "gossamer-standalone-1"
+        rules = ImageRules.V0_4 if is_first_format else ImageRules.V0_5
+        return dataclasses.replace(reader, rules=rules)
     return reader
 
 
