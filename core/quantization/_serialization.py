@@ -56,10 +56,13 @@ def _register(kind: Any) -> None:
     static = [field.name for field in fields if field.metadata.get("static")]
     dynamic = [field.name for field in fields if field.name not in static]
 
-    def convert(values: Sequence[Any], way: int) -> list[Any]:
-        """Encodes the static fields for JSON if `way` is 0, and decodes them if it is 1."""
-        pairs = zip(static, values, strict=True)
-        return [_CONVERSIONS.get(name, _UNCHANGED)[way](value) for name, value in pairs]
+    def write(values: Sequence[Any]) -> bytes:
+        """Encodes the static fields as a JSON list."""
+        encoded = []
+        for name, value in zip(static, values, strict=True):
+            encode, _ = _CONVERSIONS.get(name, _UNCHANGED)
+            encoded.append(encode(value))
+        return json.dumps(encoded).encode()
 
     def read(data: bytes) -> tuple[Any, ...]:
         """Decodes the static fields, and fills in those that older exports lack."""
@@ -68,7 +71,11 @@ def _register(kind: Any) -> None:
             values.insert(static.index("edition"), Edition.V0_6)
         if len(values) == len(static) - 1:  # and those up to 0.11.0 this one.
             values.insert(static.index("adapter"), None)
-        return tuple(convert(values, 1))
+        decoded = []
+        for name, value in zip(static, values, strict=True):
+            _, decode = _CONVERSIONS.get(name, _UNCHANGED)
+            decoded.append(decode(value))
+        return tuple(decoded)
 
     def rebuild(aux_data: Sequence[Any], children: Sequence[Any]) -> Any:
         return kind(**dict(zip([*static, *dynamic], [*aux_data, *children], strict=True)))
@@ -76,7 +83,7 @@ def _register(kind: Any) -> None:
     jax.export.register_pytree_node_serialization(
         kind,
         serialized_name=f"gossamer.{kind.__name__}",
-        serialize_auxdata=lambda values: json.dumps(convert(values, 0)).encode(),
+        serialize_auxdata=write,
         deserialize_auxdata=read,
         from_children=rebuild,
     )

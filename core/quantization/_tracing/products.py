@@ -27,6 +27,7 @@ Terms:
                each patch, and "float" dequantizes the weight
 """
 
+import dataclasses
 import functools
 import math
 from collections.abc import Callable, Sequence
@@ -82,9 +83,17 @@ def arrange(
     view: View,
     masked: jax.Array | None = None,
 ) -> Product | None:
-    """Describes a matmul or convolution whose operand `place` is a weight; None if unsupported.
+    """Restates a matmul or convolution with a weight as ``rows @ matrices``; None if unsupported.
 
-    Under DropConnect, `masked` are the values that are multiplied in place of the weight's codes.
+    The result's `use` describes the operation, and its `run` computes it from the quantized weight.
+
+    Args:
+        equation: a jaxpr equation whose primitive is one of `KINDS`.
+        operands: its operands. The weight's entry is not read.
+        place: the weight's position among the operands, 0 or 1.
+        name: the weight's path in the parameters.
+        view: which elements of the weight the operand holds.
+        masked: the weight's float values after DropConnect, if any, which are multiplied instead.
     """
     kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
     dtype = _dtype(equation)
@@ -93,15 +102,19 @@ def arrange(
     if kind == "dot_general":
         dimensions = equation.params["dimension_numbers"]
         product = _dot(dimensions, x, name, view, dtype, masked, is_first=place == 0)
-    # Convolutions and ragged matmuls need the weight as their second operand and no DropConnect. If
-    # it was gathered, it must be in or out of bounds as a whole; see `_fill_result`.
-    elif place == 0 or masked is not None or any(mark.indices.size > 1 for mark in view.fills):
+    elif place == 0 or masked is not None:
+        # Convolutions and ragged matmuls need the weight as second operand, without DropConnect.
+        return None
+    elif any(flag.indices.size > 1 for flag in view.fills):
+        # `_fill_result` corrects only a gathered weight that is out of bounds as a whole.
         return None
     elif kind in depthwise.CONVOLUTIONS:
         product = _convolution(equation.params, x, name, view, dtype)
     else:
-        # The third operand holds the number of rows in each group.
-        product = _ragged(equation.params, x, name, view, dtype, operands[2])
+        group_sizes = operands[2]
+        product = _ragged(equation.params, x, name, view, dtype, group_sizes)
+    if product is None:
+        return None
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
         """Computes the equation's result from the quantized weight, in the equation's dtype."""
@@ -111,39 +124,50 @@ def arrange(
         y = product.run(stored, rounding).astype(dtype)
         return y if kind == "dot_general" else _fill_result(y, equation, operands, view)
 
-    return product and Product(product.use, run)
+    return Product(product.use, run)
 
 
 def _fill_result(
     y: jax.Array, equation: JaxprEqn, operands: Sequence[Any], view: View
 ) -> jax.Array:
-    """Corrects a convolution or ragged matmul whose weight came from an out-of-bounds gather.
+    """Corrects the result `y` of a convolution or ragged matmul with a weight from a gather.
 
-    Such a gather returns its fill value, so `y` becomes the result for a weight of that value.
+    For an index out of bounds, ``jnp.take(kernels, index, axis=0)`` returns a kernel of its fill
+    value, NaN by default. But `y` was computed with the nearest valid kernel. In that case, this
+    returns the result for a kernel of the fill value, as the float model does.
     """
     x, _, *others = operands
-    for pick in view.fills:
-        is_outside, filled = pick.indices.reshape(()), jnp.asarray(pick.fill_value, y.dtype)
-        if pick.fill_value and math.isfinite(pick.fill_value):  # for 0 and NaN, y is that value
-            (filled,) = bind(equation, [x, jnp.full(view.shape, filled, x.dtype), *others])
-        y = jnp.where(is_outside, filled, y)
+    for flag in view.fills:
+        is_outside = flag.indices.reshape(())
+        fill_value = jnp.asarray(flag.fill_value, y.dtype)
+        if flag.fill_value and math.isfinite(flag.fill_value):
+            filled_weight = jnp.full(view.shape, fill_value, x.dtype)
+            (filled_result,) = bind(equation, [x, filled_weight, *others])
+        else:  # A weight of zeros gives zeros, and one that is not finite gives no finite result.
+            filled_result = fill_value
+        y = jnp.where(is_outside, filled_result, y)
     return y
 
 
 def _fill_matrices(y: jax.Array, rows: jax.Array, view: View, stack: Sequence[int]) -> jax.Array:
-    """Corrects the results ``[matrices, rows, out]`` of matrices gathered out of bounds.
+    """Corrects ``y = rows @ matrices`` for matrices that were gathered with invalid indices.
 
-    Such a matrix holds only the gather's fill value, so each output is that value times the row
-    sum.
+    Of four experts, ``jnp.take(experts, jnp.array([0, 9]), axis=0)`` returns the first, and a
+    matrix that holds only the fill value. `y` was computed with the nearest valid expert instead.
+    With the filled matrix, each output is the fill value times the sum of its input row.
+
+    `y` is ``[matrices, rows, out]``, and `stack` are the axes of `view` that index the matrices.
     """
-    for pick in view.fills:
-        # A view whose flat index is the pick's flag alone, so that `elements` gives it for each
-        # matrix.
-        only_pick = View(tuple(0 * axis for axis in view.offsets), 0, (pick._replace(stride=1),))
-        is_outside = elements(only_pick, stack).reshape(*y.shape[:-2], 1, 1)
+    for flag in view.fills:
+        # `elements` evaluates a view's flat index for each matrix. With no offsets and a stride of
+        # 1, that index is the flag itself: 1 if out of bounds, else 0.
+        no_offsets = tuple(0 * offsets for offsets in view.offsets)
+        flag_view = View(no_offsets, start=0, picks=(flag._replace(stride=1),))
+        is_outside = elements(flag_view, stack).reshape(*y.shape[:-2], 1, 1)
         # Zero elsewhere, so that a fill value of NaN stays out of the other rows' gradients.
-        values = jnp.where(is_outside, jnp.asarray(pick.fill_value, y.dtype), 0)
-        y = jnp.where(is_outside, values * rows.sum(-1, keepdims=True, dtype=y.dtype), y)
+        fill_values = jnp.where(is_outside, jnp.asarray(flag.fill_value, y.dtype), 0)
+        row_sums = rows.sum(-1, keepdims=True, dtype=y.dtype)
+        y = jnp.where(is_outside, fill_values * row_sums, y)
     return y
 
 
@@ -155,31 +179,50 @@ def _dtype(equation: JaxprEqn) -> Any:
 def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
     """Returns the indices of the stored matrices, rows and columns that a matmul uses.
 
-    Returns None if the matmul does not fit the layout in which the weight was quantized.
+    For a weight stored as [4, 8, 16], ``x @ w[2, :, :3]`` uses matrix 2, rows 0 to 7 and columns 0
+    to 2. A batched matmul has a vector of matrices. Returns None if the matmul uses no such
+    submatrices, as when it contracts the axis that was stored as the outputs.
     """
-    located = use.axes and stored_layout.find(use.view, use.axes)
-    if not located or use.axes is None:
+    if use.axes is None:
         return None
-    matrices, rows, columns = map(elements, located, use.axes)
-    return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
+    located = stored_layout.find(use.view, use.axes)
+    if not located:
+        return None
+    # Each is a view of indices, which `elements` evaluates along the axes on which it varies.
+    matrix_index, row_index, column_index = located
+    matrices = elements(matrix_index, use.axes.stack)
+    rows = elements(row_index, use.axes.inputs)
+    columns = elements(column_index, use.axes.outputs)
+    if use.axes.stack:
+        matrices = matrices.ravel()
+    return matrices, rows.ravel(), columns.ravel()
 
 
 def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:
-    """Like `places`, for a tensor-parallel matmul, in which each device has its own columns."""
-    # `located[2]` is the column index. All its dynamic parts (picks) must be device positions.
+    """Returns the stored matrices, rows and columns that this device uses in a sharded matmul.
+
+    If 16 outputs are split over four devices, device d has the columns ``[0, 1, 2, 3] + 4 * d``.
+    Since d is traced, `places` cannot express these. Returns None unless the columns depend on the
+    device's position, and on no other dynamic index.
+    """
     located = stored_layout.locate(use.view)
-    picks = located[2].picks if located else ()
-    if not picks or not all(pick.mesh_axes for pick in picks):
+    if not located:
         return None
-    # Without these picks, the view is that of the first device; each device then adds its offset.
-    mesh_axes = [pick.mesh_axes for pick in picks]
-    others = tuple(pick for pick in use.view.picks if pick.mesh_axes not in mesh_axes)
-    if not (
-        on_first_device := places(stored_layout, use._replace(view=use.view._replace(picks=others)))
-    ):
+    _, _, column_index = located
+    device_picks = column_index.picks
+    # Only a pick that is a device's position has `mesh_axes`.
+    if not device_picks or not all(pick.mesh_axes for pick in device_picks):
+        return None
+    # Without these picks, the view is that of the first device.
+    mesh_axes = [pick.mesh_axes for pick in device_picks]
+    other_picks = tuple(pick for pick in use.view.picks if pick.mesh_axes not in mesh_axes)
+    first_device_view = use.view._replace(picks=other_picks)
+    on_first_device = places(stored_layout, use._replace(view=first_device_view))
+    if on_first_device is None:
         return None
     matrices, rows, columns = on_first_device
-    return matrices, rows, columns + sum(pick.indices * pick.stride for pick in picks)
+    device_offset = sum(pick.indices * pick.stride for pick in device_picks)
+    return matrices, rows, columns + device_offset
 
 
 def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.Array:
@@ -189,9 +232,8 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
     matmul dtype.
     """
     assert use.rows is not None and use.axes is not None  # noqa: PT018
-    x: Tensor = use.rows()
-    # The usual case: the use is a submatrix of the stored layout, so it multiplies quantized
-    # values.
+    x = use.rows()
+    # The usual case: the use is a submatrix of the stored weight, whose integers are multiplied.
     if submatrix := places(stored.layout, use):
         return multiply(stored, x, submatrix, rounding, use.name, dtype)
     if stored.edition.splits_products and (shard := _place_shard_of_outputs(stored.layout, use)):
@@ -199,20 +241,33 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
         matrices, rows, columns = shard
         all_columns = matrices, rows, np.arange(stored.codes.shape[-1])
         return multiply(stored, x, all_columns, rounding, use.name, dtype)[..., columns]
-    # The codes are laid out for another matmul of this weight, so this one dequantizes them.
-    # Inputs of a smoothed and rotated weight can be quantized only in that basis, so they stay in
-    # float here. `rounding[0]` is their quantizer.
+    return _multiply_dequantized(use, x, stored, rounding, dtype)
+
+
+def _multiply_dequantized(
+    use: Use, rows: jax.Array, stored: Stored, rounding: Rounding, dtype: Any
+) -> jax.Array:
+    """Multiplies `rows` by a dequantized weight, for a matmul that does not fit its stored layout.
+
+    An example is ``x @ w.T`` for a weight that was quantized for ``x @ w``. The inputs are still
+    quantized, unless the weight has smoothing: their quantizer then applies only to smoothed and
+    rotated inputs, so they stay in float.
+    """
+    assert use.axes is not None
+    quantizer, clips = rounding
     is_shard = any(pick.mesh_axes for pick in use.view.picks)
-    if is_shard and rounding[0] is not None and stored.smoothing is not None:
+    if is_shard and quantizer is not None and stored.smoothing is not None:
         user_warnings.warn(
             f"{use.name} was not rounded in these shards: it is now sharded differently than when "
             "it was quantized. Its matmuls fall back to dequantized weights and unquantized "
             "activations, which is slower and gives different outputs than in training. Shard the "
             "weight as in training, or gather the full weight with `all_gather`."
         )
-    dequantized = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
-    if rounding[0] is not None and stored.smoothing is None:
-        x = round_rows(rounding[0], rounding[1], x)
+    axis_order = (*use.axes.stack, *use.axes.inputs, *use.axes.outputs)
+    dequantized = read(use.view.transpose(axis_order), stored, use.name)
+    x: Tensor = rows
+    if quantizer is not None and stored.smoothing is None:
+        x = round_rows(quantizer, clips, rows)
     # `mark` labels the matmul with the bit widths of its operands, for `audit`.
     with mark(use.name, dequantized, x):
         return unmarked_matmul(x, dequantized.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)
@@ -221,19 +276,107 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.A
 def _multiply_masked(
     use: Use, stored: Stored, rounding: Rounding, dtype: Any, masked: jax.Array
 ) -> jax.Array:
-    """Like `_multiply`, with the values of the weight's view after DropConnect."""
+    """Multiplies a use's input rows by `masked`, the float values of a weight after DropConnect.
+
+    DropConnect zeroes random weights in training, which cannot be done to rotated, quantized
+    values. So the matmul runs in float, on inputs with the quantization error that they will have
+    when deployed. They stay exact if they have no quantizer, or if the use fits no stored matrix.
+    """
     assert use.rows is not None and use.axes is not None  # noqa: PT018
     x, (quantizer, clips) = use.rows(), rounding
-    matrices = masked.transpose(sum(use.axes, ())).reshape(*x.shape[:-2], x.shape[-1], -1)
+    axis_order = (*use.axes.stack, *use.axes.inputs, *use.axes.outputs)
+    matrices = masked.transpose(axis_order).reshape(*x.shape[:-2], x.shape[-1], -1)
     submatrix = places(stored.layout, use)
     if quantizer is None or not submatrix:
         with mark(use.name, stored.codes, x):
             return unmarked_matmul(x, matrices, dtype)
-    # The inputs stay floats, with their quantization error. `Quantized(x, x, bits)` only tells
-    # `mark`, which labels the matmul for `audit`, their bit width.
     x = fake_quantize_inputs(stored, x, submatrix, (quantizer, clips), dtype)
+    # `mark` labels the matmul for `audit`, and reads only the bit width of this `Quantized`.
     with mark(use.name, stored.codes, Quantized(x, x, quantizer.bits)):
         return unmarked_matmul(x, matrices, dtype)
+
+
+@dataclasses.dataclass(frozen=True)
+class _DotLabels:
+    """The axes of a `dot_general` of activations x and a weight w, labeled as in an einsum.
+
+    The labels are integers. The weight's axes are labeled by their positions, which the matching
+    axes of x share, and the other axes of x by higher numbers.
+    """
+
+    of_x: list[int]  # the label of each axis of x
+    sizes: dict[int, int]  # by label
+    batch: tuple[int, ...]
+    contracted: tuple[int, ...]
+    free_x: list[int]  # the axes that only x has
+    free_w: list[int]  # the axes that only w has
+    roles: Axes  # which axes of w index its matrices, their inputs and their outputs
+
+
+def _label_axes(dimensions: Any, x_shape: Sequence[int], view: View, is_first: bool) -> _DotLabels:
+    """Gives each axis of a `dot_general` of activations x and a weight an integer einsum label.
+
+    For x [batch, time, in] times a weight [in, out], the weight's axes are 0 and 1, and those of x
+    are 2, 3 and 0. `dimensions` are the equation's dimension numbers, `view` is the weight's, and
+    `is_first` means that the weight is the left operand.
+    """
+    contracted, batch = dimensions  # each is a pair (left, right)
+    x_side, w_side = (1, 0) if is_first else (0, 1)
+    contracted_w, batch_w = contracted[w_side], batch[w_side]
+    paired_x, paired_w = (*contracted[x_side], *batch[x_side]), (*contracted_w, *batch_w)
+    weight_axis_of = dict(zip(paired_x, paired_w, strict=True))
+
+    weight_rank = len(view.shape)
+    of_x = [weight_axis_of.get(axis, weight_rank + axis) for axis in range(len(x_shape))]
+    sizes = dict(enumerate(view.shape)) | dict(zip(of_x, x_shape, strict=True))
+    free_x = [label for label in of_x if label >= weight_rank]
+    free_w = [axis for axis in range(weight_rank) if axis not in of_x]
+
+    # Along an axis with dynamic indices, as in `experts[ids]`, each matrix has its own matmul too.
+    stack = (*batch_w, *sorted(view.picked_axes - {*batch_w}))
+    inputs = tuple(axis for axis in contracted_w if axis not in stack)
+    outputs = tuple(axis for axis in free_w if axis not in stack)
+    roles = Axes(stack, inputs, outputs)
+    return _DotLabels(of_x, sizes, batch_w, contracted_w, free_x, free_w, roles)
+
+
+def _flatten_to_rows(x: jax.Array, labels: _DotLabels) -> jax.Array:
+    """Rearranges the activations of a `dot_general` to ``[matrices, rows, in]``.
+
+    If the weight is a single matrix, the first axis is left out: [2, 5, 8] becomes [10, 8] for a
+    weight [8, 16]. `labels` identifies the axes by integers, as an einsum does by letters.
+    """
+
+    def total_size(axes: Sequence[int]) -> int:
+        return math.prod(labels.sizes[axis] for axis in axes)
+
+    stack, inputs, _ = labels.roles
+    # Repeat x along the stack axes that only the weight has, so that each matrix gets its rows.
+    missing = [axis for axis in stack if axis not in labels.of_x]
+    if missing:
+        x = jax.lax.broadcast(x, [labels.sizes[axis] for axis in missing])
+    current_order = [*missing, *labels.of_x]
+    wanted_order = [*stack, *labels.free_x, *inputs]
+    x = x.transpose([current_order.index(label) for label in wanted_order])
+    stack_shape = [total_size(stack)] if stack else []
+    return x.reshape(*stack_shape, total_size(labels.free_x), total_size(inputs))
+
+
+def _unflatten_result(y: jax.Array, labels: _DotLabels, is_first: bool) -> jax.Array:
+    """Gives the result ``[matrices, rows, out]`` of a matmul the axes that `dot_general` returns.
+
+    These are the batch axes, then the left operand's free axes, then the right one's: [10, 16]
+    becomes [2, 5, 16] for x [2, 5, 8] times a weight [8, 16]. `labels` identifies the axes by
+    integers, as an einsum does by letters. `is_first` means that the weight is the left operand.
+    """
+    current_order = [*labels.roles.stack, *labels.free_x, *labels.roles.outputs]
+    y = y.reshape([labels.sizes[label] for label in current_order])
+    free = [*labels.free_w, *labels.free_x] if is_first else [*labels.free_x, *labels.free_w]
+    # A contracted axis with dynamic indices was treated as a stack axis, and is still to be summed.
+    to_sum = [label for label in current_order if label in labels.contracted]
+    wanted_order = [*to_sum, *labels.batch, *free]
+    y = y.transpose([current_order.index(label) for label in wanted_order])
+    return y.sum(range(len(to_sum))) if to_sum else y
 
 
 def _dot(
@@ -246,236 +389,289 @@ def _dot(
     *,
     is_first: bool,
 ) -> Product:
-    """A `dot_general`, as rows ``[matrices, rows, in]`` times matrices ``[in, out]``.
+    """Restates a `dot_general` of activations `x` and a weight as ``rows @ matrices``.
 
-    Axes have integer labels, as in an einsum: the weight's axes are labeled by their positions, and
-    the free axes of `x` by higher numbers. `is_first` means that the weight is the left operand.
-    `masked` holds the weight's values after DropConnect, if any.
+    The quantized matmul accepts only that form. For example, ``einsum("bthd,hdo->bto", x, w)``
+    becomes rows [b * t, h * d] times a matrix [h * d, o], and its result is reshaped to [b, t, o].
+
+    `dimensions` are the equation's dimension numbers, and `is_first` means that the weight is the
+    left operand. `masked` holds the weight's values after DropConnect, if any.
     """
-    contracted, batch = dimensions
-    # This slice puts a (left, right) pair in the order (x, w).
-    order = slice(None, None, -1 if is_first else 1)
-    (contracted_x, contracted_w), (batch_x, batch_w) = contracted[order], batch[order]
-    weight_axis_of = dict(zip((*contracted_x, *batch_x), (*contracted_w, *batch_w), strict=True))
-    labels = [weight_axis_of.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
-    sizes = dict(enumerate(view.shape)) | dict(zip(labels, x.shape, strict=True))
-    free_x = [label for label in labels if label >= len(view.shape)]
-    free_w = [axis for axis in range(len(view.shape)) if axis not in labels]
-    # Each dynamically indexed matrix has its own matmul.
-    stack = (*batch_w, *sorted(view.picked_axes - {*batch_w}))
-    inputs, outputs = (tuple(n for n in role if n not in stack) for role in (contracted_w, free_w))
-
-    def total_size(axes: Sequence[int]) -> int:
-        return math.prod(sizes[axis] for axis in axes)
-
-    # Repeat x along the stack axes that only the weight has, so that each matrix gets its rows.
-    missing = [axis for axis in stack if axis not in labels]
-    repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
-    rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
-    stack_shape = [total_size(stack)] if stack else []
-    rows = rows.reshape(*stack_shape, total_size(free_x), total_size(inputs))
-    use = Use(
-        name, view, Axes(stack, inputs, outputs), rows, lambda: rows, contraction=(x, contracted_x)
-    )
+    contracted, batch = dimensions  # each is a pair (left, right)
+    contracted_x = contracted[1] if is_first else contracted[0]
+    labels = _label_axes(dimensions, x.shape, view, is_first)
+    rows = _flatten_to_rows(x, labels)
+    use = Use(name, view, labels.roles, x=rows, rows=lambda: rows, contraction=(x, contracted_x))
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
         """Multiplies the rows by the quantized weight, and restores the result's axes."""
-        # Start again if the contracted axes are not in the order of the stored rows.
-        if (stored_order := _order_as_stored(stored, view, contracted_w)) != [
-            *range(len(contracted_w))
-        ]:
-            # Transposing the inputs keeps their sharding, unlike permuting their elements.
+        stored_order = _order_as_stored(stored, view, labels.contracted)
+        if stored_order != sorted(stored_order):
+            # The matmul flattens its inputs in another order than the weight did, such as (d, h)
+            # for (h, d). Start again in the weight's order: transposing the inputs keeps their
+            # sharding, unlike permuting their elements.
             reordered = [tuple(axes[n] for n in stored_order) for axes in contracted]
             product = _dot((reordered, batch), x, name, view, dtype, masked, is_first=is_first)
             return product.run(stored, rounding)
-        order_of_y = [*stack, *free_x, *outputs]
         if masked is None:
-            y = _fill_matrices(_multiply(use, stored, rounding, dtype), rows, view, stack)
+            y = _multiply(use, stored, rounding, dtype)
+            y = _fill_matrices(y, rows, view, labels.roles.stack)
         else:
             y = _multiply_masked(use, stored, rounding, dtype, masked)
-        y = y.reshape([sizes[label] for label in order_of_y])
-        # `dot_general` returns the batch axes, then the left operand's free axes, then the right
-        # one's.
-        first, second = (free_x, free_w)[order]
-        # A contracted axis that is indexed dynamically has joined the stack, and is summed here.
-        to_sum = [label for label in order_of_y if label in contracted_w]
-        y = y.transpose([order_of_y.index(label) for label in (*to_sum, *batch_w, *first, *second)])
-        return y.sum(range(len(to_sum))) if to_sum else y
+        return _unflatten_result(y, labels, is_first)
 
     return Product(use, run)
 
 
 def _order_as_stored(stored: Stored, view: View, axes: Sequence[int]) -> list[int]:
-    """Returns the permutation that sorts a view's contracted axes as the stored rows have them."""
+    """Returns the permutation that puts a view's contracted `axes` in the order of the stored rows.
+
+    If a weight [heads, size, out] is stored as [heads * size, out], the axes (1, 0) give [1, 0],
+    and (0, 1) give [0, 1]. Where the order cannot be found, it is the identity.
+    """
+    positions = range(len(axes))
     located = stored.layout.locate(view) if stored.layout and len(axes) > 1 else None
-    # The range of stored rows (`located[1]`) that each axis covers; the outermost covers the most.
-    spans = [np.ptp(located[1].offsets[axis]) if located else 0 for axis in axes]
-    return sorted(range(len(axes)), key=lambda n: -spans[n])
+    if not located:
+        return [*positions]
+    _, row_index, _ = located
+    # The further out an axis is, the wider is the range of stored rows that it spans.
+    spans = [np.ptp(row_index.offsets[axis]) for axis in axes]
+    return sorted(positions, key=lambda position: -spans[position])
 
 
 def _ragged(
-    options: Any, x: jax.Array, name: str, view: View, dtype: Any, sizes: Any
+    options: Any, x: jax.Array, name: str, view: View, dtype: Any, group_sizes: Any
 ) -> Product | None:
-    """Describes a mixture of experts' ragged matmul as a batched one; None for unusual axes.
+    """Restates a mixture of experts' ragged matmul as a batched one; None for unusual axes.
 
-    Each group of rows is padded to whole tiles of one length, and each tile picks the matrix of its
-    group. Shapes stay static, and padding adds at most half the rows.
+    The rows of `x` ``[rows, in]`` come in consecutive groups of `group_sizes`, one for each matrix
+    of the weight. These sizes are traced, but shapes must be static. So each group is padded to
+    whole tiles of one length, and each tile is multiplied by the matrix of its group. `options` are
+    the equation's params.
     """
     dimensions = options["ragged_dot_dimension_numbers"]
-    contracted, batch = dimensions.dot_dimension_numbers
-    ranks_and_axes = x.ndim, len(view.shape), *contracted[0], *dimensions.rhs_group_dimensions
-    # x is [rows, in] and contracts its axis 1; the weight has three axes, with its groups first.
-    is_usual = ranks_and_axes == (2, 3, 1, 0)
-    if not is_usual or [*dimensions.lhs_ragged_dimensions, *batch[0]] != [0] or not x.size:
+    (contracted_x, contracted_w), (batch_x, _) = dimensions.dot_dimension_numbers
+    has_usual_ranks = x.ndim == 2 and len(view.shape) == 3
+    # x contracts its axis 1, and the weight has its groups on axis 0.
+    has_usual_axes = [*contracted_x, *dimensions.rhs_group_dimensions] == [1, 0]
+    has_only_ragged_rows = [*dimensions.lhs_ragged_dimensions, *batch_x] == [0]
+    if not (has_usual_ranks and has_usual_axes and has_only_ragged_rows and x.size):
         return None
-    # `sizes` has the number of rows of each group. A tile is half as long as the mean group, and
-    # each group may need one more tile for its remainder.
-    num_groups, tile_rows = len(sizes), max(1, len(x) // (2 * len(sizes)))
-    num_tiles = len(x) // tile_rows + (min(num_groups, len(x)) if tile_rows > 1 else 0)
-    ends, tiles_of_group = jnp.cumsum(sizes), -(-sizes // tile_rows)
-    starts, first_tiles = ends - sizes, jnp.cumsum(tiles_of_group) - tiles_of_group
-    row = jnp.arange(len(x))
-    group = jnp.searchsorted(ends, row, side="right")  # out of range for rows in no group
-    # The position of each row among the padded tiles; rows in no group are dropped.
-    slots = jnp.where(
-        group < num_groups,
-        first_tiles[group] * tile_rows + row - starts[group],
-        num_tiles * tile_rows,
-    )
-    rows = jnp.zeros((num_tiles * tile_rows, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
-    rows = rows.reshape(num_tiles, tile_rows, -1)
-    group_of_tile = jnp.searchsorted(
-        first_tiles + tiles_of_group, jnp.arange(num_tiles), side="right"
-    )
-    # View the weight as one matrix for each tile: repeat it, and index its group axis by the tile.
-    tiled = view.broadcast((num_tiles, *view.shape), (1, 2, 3))
-    tiled = tiled.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (num_tiles, 1, *view.shape[1:]))
-    tiled = tiled and tiled.reshape((num_tiles, *view.shape[1:]))
+    rows, slots, group_of_tile = _pad_to_tiles(x, group_sizes)
+    num_tiles, tile_rows, _ = rows.shape
+    tiled = _view_by_tile(view, group_of_tile)
     if tiled is None or options["group_offset"] is not None:
         return None
-    # The weight contracts its axis 1 or 2; the other of the two, `3 - inputs`, has the outputs.
-    (inputs,) = contracted[1]
-    use = Use(name, tiled, Axes((0,), (inputs,), (3 - inputs,)), rows, lambda: rows)
+    (input_axis,) = contracted_w
+    output_axis = 2 if input_axis == 1 else 1
+    axes = Axes(stack=(0,), inputs=(input_axis,), outputs=(output_axis,))
+    use = Use(name, tiled, axes, x=rows, rows=lambda: rows)
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
         y = _multiply(use, stored, rounding, dtype).reshape(num_tiles * tile_rows, -1)
+        # Drop the padding. A row in no group has its slot out of bounds, and gets zeros.
         return y.at[slots].get(mode="fill", fill_value=0)
 
     return Product(use, run)
 
 
-def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) -> Product:
-    """Describes a convolution, computed with channels last and a kernel ``[..., in, out]``.
+def _pad_to_tiles(x: jax.Array, group_sizes: Any) -> tuple[jax.Array, jax.Array, jax.Array]:
+    """Pads consecutive groups of rows with zeros, so that each fills whole tiles of one length.
 
-    A method of `convolutions` is used where one applies. Otherwise, inputs with one scale per patch
-    become a matmul of patches (im2col), and all others go to XLA's convolution of quantized values.
+    Groups of 3 and 5 rows get tiles of 2 rows. The first group fills slots 0 to 2 of two tiles, and
+    the second slots 4 to 8 of the next three.
+
+    Returns:
+        The tiles ``[tiles, tile_rows, in]``; the slot of each row of `x` among their rows; and the
+        group of each tile, which for a spare tile is the number of groups.
+    """
+    num_rows, num_groups = len(x), len(group_sizes)
+    # With tiles half as long as the mean group, padding adds at most half the rows.
+    tile_rows = max(1, num_rows // (2 * num_groups))
+    # The number of tiles is static, so it allows for a partial one in each nonempty group.
+    max_partial_tiles = min(num_groups, num_rows) if tile_rows > 1 else 0
+    num_tiles = num_rows // tile_rows + max_partial_tiles
+    num_slots = num_tiles * tile_rows
+
+    group_ends = jnp.cumsum(group_sizes)
+    tiles_per_group = -(-group_sizes // tile_rows)  # rounded up
+    group_starts = group_ends - group_sizes
+    first_tiles = jnp.cumsum(tiles_per_group) - tiles_per_group
+
+    row = jnp.arange(num_rows)
+    group = jnp.searchsorted(group_ends, row, side="right")
+    is_in_group = group < num_groups  # the groups may end before the last row
+    slots = first_tiles[group] * tile_rows + row - group_starts[group]
+    slots = jnp.where(is_in_group, slots, num_slots)  # out of bounds, and so dropped
+    padded = jnp.zeros((num_slots, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
+    tiles = padded.reshape(num_tiles, tile_rows, -1)
+
+    tile_ends = first_tiles + tiles_per_group
+    group_of_tile = jnp.searchsorted(tile_ends, jnp.arange(num_tiles), side="right")
+    return tiles, slots, group_of_tile
+
+
+def _view_by_tile(view: View, group_of_tile: jax.Array) -> View | None:
+    """Returns the view ``weight[group_of_tile]`` of a stack of matrices; None if there is none."""
+    num_tiles, matrix_shape = len(group_of_tile), view.shape[1:]
+    repeated = view.broadcast((num_tiles, *view.shape), (1, 2, 3))  # [tiles, groups, *matrix]
+    # A dynamic slice of length 1 along the groups, which starts at each tile's own group.
+    picked = repeated.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (num_tiles, 1, *matrix_shape))
+    if picked is None:
+        return None
+    return picked.reshape((num_tiles, *matrix_shape))
+
+
+def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) -> Product:
+    """Restates a convolution with channels last and a kernel ``[*spatial, in, out]``.
+
+    In that form it is a matmul of patches (im2col): a kernel [3, 3, 8, 16] is a matrix [72, 16].
+    `options` are the equation's params, `x` the images, and `view` is that of the kernel.
     """
     options = dict(options)
-    # Each lists axis numbers: (batch, channels, *spatial), and for the kernel (out, in, *spatial).
-    images, kernel, results = options["dimension_numbers"]
+    image_axes, kernel_axes, result_axes = options["dimension_numbers"]
+    batch_axis, channel_axis, *spatial_axes = image_axes
+    x = x.transpose(batch_axis, *spatial_axes, channel_axis)
+    output_axis, input_axis, *spatial_axes = kernel_axes
+    view = view.transpose((*spatial_axes, input_axis, output_axis))
     options["dimension_numbers"] = convolutions.channels_last(x.ndim)
-    x = x.transpose(images[0], *images[2:], images[1])
-    view = view.transpose((*kernel[2:], kernel[1], kernel[0]))
-    groups = options["feature_group_count"]
     window = convolutions.Window.of(options, view.shape[:-2])
-    patches = functools.partial(convolutions.gather_patches, x, window)
-    # Only an ungrouped convolution is one matmul of patches.
-    is_ungrouped = groups == options["batch_group_count"] == 1
 
     def rows() -> jax.Array:
-        return patches().reshape(-1, math.prod(view.shape[:-1]))
+        patch_size = math.prod(view.shape[:-1])
+        return convolutions.gather_patches(x, window).reshape(-1, patch_size)
 
-    axes = Axes((), tuple(range(x.ndim - 1)), (x.ndim - 1,))
+    # Only an ungrouped convolution is one matmul of patches.
+    is_ungrouped = options["feature_group_count"] == options["batch_group_count"] == 1
+    axes = Axes(stack=(), inputs=tuple(range(x.ndim - 1)), outputs=(x.ndim - 1,))
     use = Use(name, view, axes, x, rows if is_ungrouped else None, is_convolved=True)
 
-    def by_method(stored: Stored, rounding: Rounding) -> jax.Array:
-        """Convolves by the weight's method of `convolutions`, or else by `without_method`."""
-        (quantizer, clips), y = rounding, None
-        method = _find_method(stored, use, quantizer)
-        if method and quantizer and (submatrix := places(stored.layout, use)):
-            y = convolutions.convolve(
-                x, stored, method, submatrix, window, (quantizer, clips), name, dtype
-            )
-        if y is not None:
-            return y
-        # If a weight's recorded method cannot run here, its inputs stay in float.
-        has_float_inputs = stored.convolution == convolutions.FLOAT or (
-            stored.convolution and is_fused(quantizer)
-        )
-        return without_method(stored, (None, {}) if has_float_inputs else rounding)
-
-    def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
-        """Convolves as a matmul of patches, or by XLA's convolution."""
-        quantizer, clips = rounding
-        # For activations, `CHANNEL` means one scale for each row, which is a patch here.
-        if quantizer is not None and quantizer.blocks == CHANNEL:
-            if not is_ungrouped:
-                raise ValueError(
-                    f"{name} is the kernel of a grouped convolution, which does not support "
-                    "`CHANNEL` scales for its input activations. Use an activation quantizer with "
-                    "one scale per tensor (`TENSOR`)."
-                )
-            y = _multiply(use, stored, rounding, dtype).reshape(
-                *jax.eval_shape(patches).shape[:-2], -1
-            )
-        else:
-            inputs = x if quantizer is None else quantizer.codes(clips, x)
-
-            def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
-                in_kernel_dtype = options | {"preferred_element_type": None}
-                return depthwise.bind(x.astype(kernel.dtype), kernel, in_kernel_dtype)
-
-            y = convolve_by(
-                convolve, inputs, _kernel(stored, use), groups=groups, name=name, dtype=dtype
-            )
-        return y
-
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        y = _convolve(use, stored, rounding, window, options, dtype)
         # The result has its channels last, and goes back to the equation's order of axes.
-        y = by_method(stored, rounding)
-        return y.transpose(np.argsort((results[0], *results[2:], results[1])))
+        batch_axis, channel_axis, *spatial_axes = result_axes
+        return y.transpose(np.argsort((batch_axis, *spatial_axes, channel_axis)))
 
     return Product(use, run)
 
 
+def _convolve(
+    use: Use,
+    stored: Stored,
+    rounding: Rounding,
+    window: convolutions.Window,
+    options: dict[str, Any],
+    dtype: Any,
+) -> jax.Array:
+    """Convolves the images `use.x` with a quantized kernel, by its method if that can run here.
+
+    `window` holds the kernel's size, strides and padding, and `options` are the equation's params.
+    """
+    quantizer, clips = rounding
+    method = _find_method(stored, use, quantizer)
+    if method and quantizer and (submatrix := places(stored.layout, use)):
+        y = convolutions.convolve(
+            use.x, stored, method, submatrix, window, (quantizer, clips), use.name, dtype
+        )
+        if y is not None:
+            return y
+    # The inputs stay in float if the weight's recorded method says so, or if that method would
+    # have quantized them inside the native kernel (`is_fused`) but cannot run here.
+    has_float_inputs = stored.convolution == convolutions.FLOAT or (
+        stored.convolution and is_fused(quantizer)
+    )
+    if has_float_inputs:
+        rounding = None, {}
+    return _convolve_without_method(use, stored, rounding, window, options, dtype)
+
+
+def _convolve_without_method(
+    use: Use,
+    stored: Stored,
+    rounding: Rounding,
+    window: convolutions.Window,
+    options: dict[str, Any],
+    dtype: Any,
+) -> jax.Array:
+    """Convolves the images `use.x` as a matmul of patches (im2col), or by XLA's convolution.
+
+    Patches overlap, so inputs with one scale per patch must be copied into patches before they are
+    quantized. All others are quantized as images, if at all, and go to XLA.
+    """
+    quantizer, clips = rounding
+    # For activations, `CHANNEL` means one scale for each row, which is a patch here.
+    if quantizer is not None and quantizer.blocks == CHANNEL:
+        if use.rows is None:
+            raise ValueError(
+                f"{use.name} is the kernel of a grouped convolution, which does not support "
+                "`CHANNEL` scales for its input activations. Use an activation quantizer with "
+                "one scale per tensor (`TENSOR`)."
+            )
+        y = _multiply(use, stored, rounding, dtype)  # [patches, out]
+        patches = jax.eval_shape(functools.partial(convolutions.gather_patches, use.x, window))
+        batch_and_positions = patches.shape[:-2]
+        return y.reshape(*batch_and_positions, -1)
+
+    def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
+        in_kernel_dtype = options | {"preferred_element_type": None}
+        return depthwise.bind(x.astype(kernel.dtype), kernel, in_kernel_dtype)
+
+    inputs = use.x if quantizer is None else quantizer.codes(clips, use.x)
+    kernel, groups = _kernel(stored, use), options["feature_group_count"]
+    return convolve_by(convolve, inputs, kernel, groups=groups, name=use.name, dtype=dtype)
+
+
 def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
-    """Returns the method of `convolutions` that suits a weight and its input quantizer, or ""."""
+    """Returns how a convolution runs: "pixels", "patches", "float", or "" if no method suits it.
+
+    `quantizer` is that of the inputs. A weight that records a method keeps it; for any other, one
+    is chosen if the native kernel can read the weight.
+    """
     assert stored.layout is not None and use.axes is not None  # noqa: PT018
-    # A grouped convolution has no rows of patches, and no method.
-    if use.rows is None:
+    is_grouped = use.rows is None
+    if is_grouped:
         return ""
-    # The method that was chosen with the weight's recipe needs an input quantizer that the native
-    # kernel applies itself (`is_fused`).
     if stored.convolution:
+        # A recorded method needs an input quantizer that the native kernel applies itself.
         return stored.convolution if is_fused(quantizer) else ""
-    codes = stored.codes
-    # Otherwise the native kernel needs packed values without smoothing, and at most one scale per
-    # output.
-    is_plain = stored.smoothing is None and codes.scale.shape[-2:-1] <= (1,)
-    is_packed = isinstance(codes.codes, PackedCodes)
-    if not (is_plain and is_packed and convolutions.fits_kernel(codes, quantizer)):
+    weight = stored.codes
+    is_plain = stored.smoothing is None and not _has_scales_by_input_group(weight)
+    is_packed = isinstance(weight.codes, PackedCodes)
+    if not (is_plain and is_packed and convolutions.fits_kernel(weight, quantizer)):
         return ""
     method = convolutions.choose_method(stored.layout, use.view, use.axes)
-    # `BY_ROW` has one scale for each row of the matmul, which is a whole patch.
-    return convolutions.PATCHES if quantizer == BY_ROW and method != convolutions.FLOAT else method
+    # `BY_ROW` gives each row of the matmul a scale. A row is a whole patch, not a pixel.
+    if quantizer == BY_ROW and method != convolutions.FLOAT:
+        return convolutions.PATCHES
+    return method
+
+
+def _has_scales_by_input_group(weight: Quantized) -> bool:
+    """Whether the scales ``[..., groups, out]`` of a weight differ between groups of its inputs."""
+    return weight.scale.ndim > 1 and weight.scale.shape[-2] > 1
 
 
 def _kernel(stored: Stored, use: Use) -> Tensor:
-    """Returns a convolution kernel: quantized if each output has one scale, else floats.
+    """Returns the kernel ``[*spatial, in, out]`` of a use, for XLA's convolution.
 
-    Its shape is ``[..., in, out]``.
+    It stays quantized, as integers in float32 with one scale per output, if the scales can be
+    applied after the convolution. Otherwise it is dequantized.
     """
-    codes, submatrix = stored.codes, places(stored.layout, use)
-    # Dequantize a weight that is smoothed, that gets its gradients through `numbers`, that has a
-    # scale for each group of inputs, or whose stored layout does not fit this use.
+    weight, submatrix = stored.codes, places(stored.layout, use)
+    # Smoothed values are in another basis, and packed ones get gradients only through `numbers`.
     is_plain = stored.smoothing is None and stored.numbers is None
-    if not submatrix or not is_plain or codes.scale.shape[-2:-1] > (1,):
+    if not submatrix or not is_plain or _has_scales_by_input_group(weight):
         return read(use.view, stored, use.name)
-    # Select this use's matrix from the stack, then its rows and columns, each with its scale.
-    (matrix, rows, columns), outputs = submatrix, codes.shape[-1]
-    kernel = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]
-    scale = jnp.broadcast_to(codes.scale, (*codes.shape[:-2], 1, outputs)).reshape(-1, outputs)
-    scale = scale[matrix][columns].reshape(*[1] * (len(use.view.shape) - 1), -1)
-    if not np.array_equal(rows, range(len(kernel))) or not np.array_equal(columns, range(outputs)):
-        kernel = kernel[rows][:, columns]
-    return codes.replace(kernel.reshape(use.view.shape), scale)
+    matrix, rows, columns = submatrix
+    *stack, num_inputs, num_outputs = weight.shape
+    values = weight.codes.astype(jnp.float32).reshape(-1, num_inputs, num_outputs)[matrix]
+
+    all_scales = jnp.broadcast_to(weight.scale, (*stack, 1, num_outputs)).reshape(-1, num_outputs)
+    leading_ones = [1] * (len(use.view.shape) - 1)
+    scale = all_scales[matrix][columns].reshape(*leading_ones, -1)
+
+    has_all_rows = np.array_equal(rows, range(len(values)))
+    has_all_columns = np.array_equal(columns, range(num_outputs))
+    if not (has_all_rows and has_all_columns):
+        values = values[rows][:, columns]
+    return weight.replace(values.reshape(use.view.shape), scale)

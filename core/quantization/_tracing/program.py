@@ -100,32 +100,33 @@ class Program:
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
-        # The branches of these merged LoRA adapters must add zero, so the reader tracks their
-        # factors too.
+        # These LoRA adapters are merged into their weights already. The reader tracks their
+        # factors too, so that it can keep the model from adding them a second time.
         bypassed = select_bypassed(self.adapters)
         tracked_names = {*stored, *watched, *list_factors(bypassed)}
         # A tracked parameter becomes a `WeightView`, which has no float values if it is quantized.
-        arguments = [
-            WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
-            if name in tracked_names
-            else leaf
-            for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
-        ]
+        arguments = []
+        for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False):
+            if name in tracked_names:
+                floats = None if name in stored else leaf
+                arguments.append(WeightView(name, self._view(name, like.shape), like, floats))
+            else:
+                arguments.append(leaf)
 
         def observe(use: Use, notes: Notes) -> Notes:
             return watch(use, notes) if use.name in watched else notes
 
         planner = make_planner() if native_attention else None
         reader = Reader(
-            stored,
-            rounding,
-            observe,
-            notes or {},
-            planner,
-            merge,
-            survey,
-            float_weights or {},
-            bypassed,
+            stored=stored,
+            rounding=rounding,
+            watch=observe,
+            notes=notes or {},
+            planner=planner,
+            merge=merge,
+            survey=survey,
+            float_weights=float_weights or {},
+            adapters=bypassed,
         )
         outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
         return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes

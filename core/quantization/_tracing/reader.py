@@ -96,6 +96,7 @@ Notes = dict[str, Any]
 
 # A checkpoint is rebuilt around its body; `_run_custom_derivative` handles custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
+_CONTROL_FLOW = ("scan", "while", "cond", "remat2", "shard_map")  # "remat2" is `jax.checkpoint`
 _QUANTIZING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` and in `weights`
 # Release 0.5.0 took the values of the weights that enter these, and of those that a loop, a branch
 # or a checkpoint carries or returns.
@@ -144,27 +145,20 @@ class Reader:
     def arrays_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """Evaluates a jaxpr, and converts the weights among its outputs to float arrays.
 
-        Returning an argument unchanged does not count as a use of that weight.
+        A conversion normally counts as a use of the weight. Returning an argument unchanged does
+        not, since Flax NNX returns the whole state of a module, whether it was used or not.
         """
         argument_ids = {*map(id, arguments)}
         outputs = self.evaluate(closed, arguments)
         if self.survey is not None:
-            # For the LoRA search, returning a matmul's result is a use of it, but returning a
-            # weight is not.
-            self.survey.adapter_search.consume(outputs)
-            # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
-            returned = [
-                x for x in outputs if isinstance(x, WeightView) and id(x) not in argument_ids
-            ]
-            for weight in returned:
-                if any(weight.view is x.view for x in list_views(arguments)):
-                    self.survey.adapter_search.note_return(weight.name)
-        return [
-            self._as_array_unobserved(x)
-            if id(x) in argument_ids and self._tracks_indirectly(x)
-            else self.as_array(x)
-            for x in outputs
-        ]
+            _report_outputs(self.survey, outputs, arguments)
+        arrays = []
+        for output in outputs:
+            if id(output) in argument_ids and self._tracks_indirectly(output):
+                arrays.append(self._as_array_unobserved(output))
+            else:
+                arrays.append(self.as_array(output))
+        return arrays
 
     def evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """Evaluates a jaxpr; weights among its outputs stay `WeightView`s or `Concatenation`s."""
@@ -177,82 +171,109 @@ class Reader:
         return interpret(closed, arguments, self._run_and_record)
 
     def _run_and_record(self, equation: Any, operands: list[Any]) -> Sequence[Any]:
-        """Evaluates one equation, and records it in the survey of weight uses, if there is one."""
-        # DropConnect first scales a weight and then masks it. A scaled weight is tracked further
-        # only if this equation may apply the mask; otherwise it becomes an ordinary array.
-        plain = dropconnect.forget_scaled(operands)
-        results = self._run(equation, operands if dropconnect.may_mask(equation) else plain)
+        """Evaluates one equation, and records it in the survey of weight uses, if there is one.
+
+        DropConnect, ``jnp.where(keep, w / p, 0)``, takes two equations. After the first, ``w / p``
+        is tracked on trial: unless this equation may apply the mask, it becomes an ordinary array.
+        """
+        settled_operands = dropconnect.forget_scaled(operands)
+        if dropconnect.may_mask(equation):
+            results = self._run(equation, operands)
+        else:
+            results = self._run(equation, settled_operands)
         if self.survey is not None:
-            names = [x.name for x in plain if isinstance(x, WeightView)]
-            self.survey.add_equation(equation, names, plain, dropconnect.forget_scaled(results))
+            weight_names = [x.name for x in settled_operands if isinstance(x, WeightView)]
+            settled_results = dropconnect.forget_scaled(results)
+            self.survey.add_equation(equation, weight_names, settled_operands, settled_results)
         return results
 
     def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
-        """Evaluates one equation by the first rule that applies to its primitive and operands."""
+        """Evaluates one equation, by the first rule that applies to its primitive and operands.
+
+        An equation without weights runs unchanged (`bind`), unless a native CPU kernel replaces it.
+        Calls and control flow with weights are entered, to reach the matmuls inside them.
+        """
         # With a `planner`, attention and small LSTM layers run in native kernels.
         if isinstance(equation, AttentionStep):
             return self._attend(equation, operands)
         if self.planner and recurrence.suits_kernel(equation):
             return recurrence.run(*map(self.as_array, operands))
-        name, options = equation.primitive.name, equation.params
-        # Calls and control flow: enter their bodies, unless they have neither weights nor
-        # attention.
-        if name in _OPAQUE_IN_0_5:
+
+        name = equation.primitive.name
+        if name in _OPAQUE_IN_0_5:  # Weights under that release's rules are not tracked into these.
             operands = [x if self._tracks_indirectly(x) else self.as_array(x) for x in operands]
         if name == CUSTOM_VMAP and not self._enters_custom_vmap(equation, operands):
             return bind(equation, [*map(self.as_array, operands)])
+
         has_tracked = any(map(is_tracked, operands))
         if name in _INLINED and self.survey is not None:
-            # A survey also follows the rows of a lookup into calls, to see if their table is a
-            # mask.
+            # A survey also follows looked-up rows into calls, to see if their table is a mask.
             has_tracked |= any(map(self.survey.find_table, operands))
         if not has_tracked and not (self.planner and self.planner.encloses_attention(equation)):
             # A `planner` also permits the faster primitive for depthwise convolutions.
             return bind(depthwise.specialize(equation) if self.planner else equation, operands)
-        # Training must keep a custom derivative, unless the call is marked as a reference
-        # implementation, whose body has the same derivative.
+
         if name in CUSTOM_DERIVATIVES and self._is_training_any(operands):
+            # Training must keep the custom derivative, except that of a reference implementation,
+            # whose body has the same derivative.
             if custom_derivatives.is_reference(equation) and self._must_inline_reference(operands):
                 return self.evaluate(called_jaxpr(equation), operands)
             return self._run_custom_derivative(equation, operands)
         # Of a choice between a native kernel and plain JAX, only the latter shows its matmuls.
         if name == KERNEL_CHOICE and self.opens_kernels and self._needs_matmul_inputs(operands):
-            return self.evaluate(options["plain"], operands)
+            return self.evaluate(equation.params["plain"], operands)
         if name in _INLINED:
             self._warn_if_quantized_twice(equation, operands)
             return self.evaluate(called_jaxpr(equation), operands)
-        control_flow: dict[str, Callable[..., Sequence[Any]]] = {
-            "scan": self._scan,
-            "while": self._while,
-            "cond": self._cond,
-            "remat2": self._remat,
-            "shard_map": self._shard_map,
-        }
         if name == "shard_map" and not has_tracked:
             return bind(equation, operands)
-        if name in control_flow:
-            # A weight that the body returns unchanged stays a view, instead of becoming an array.
-            forwarded = {result: operands[n] for result, n in find_forwarded(equation).items()}
-            unchanged = {
-                n: x for n, x in forwarded.items() if is_tracked(x) and self._tracks_indirectly(x)
-            }
-            run = control_flow[name]
-            is_loop = name in ("scan", "while")
-            results = run(options, operands, unchanged) if is_loop else run(options, operands)
-            return _replace(results, unchanged)
-        # Single operations with a weight among their operands.
+        if name in _CONTROL_FLOW:
+            return self._run_control_flow(equation, operands)
+        return self._run_on_weights(equation, operands)
+
+    def _run_control_flow(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        """Rebuilds a loop, branch, checkpoint or `shard_map`, with its body interpreted.
+
+        JAX returns only arrays from these. A weight that the body returns unchanged is therefore
+        put back among the results afterwards, so that it is still tracked to its later matmuls.
+        """
+        unchanged = {}  # by position among the results
+        for result_position, operand_position in find_forwarded(equation).items():
+            operand = operands[operand_position]
+            if is_tracked(operand) and self._tracks_indirectly(operand):
+                unchanged[result_position] = operand
+        match equation.primitive.name:
+            case "scan":
+                results = self._scan(equation.params, operands, unchanged)
+            case "while":
+                results = self._while(equation.params, operands, unchanged)
+            case "cond":
+                results = self._cond(equation.params, operands)
+            case "remat2":
+                results = self._remat(equation.params, operands)
+            case _:
+                results = self._shard_map(equation.params, operands)
+        return _replace(results, unchanged)
+
+    def _run_on_weights(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        """Evaluates a single operation, not a call or a loop, with a weight among its operands.
+
+        A matmul uses the quantized weight. Through concatenation, the sum with a LoRA update,
+        DropConnect and rearrangements, the weight stays tracked. Anything else gets a float array.
+        """
+        name = equation.primitive.name
         if name in ("concatenate", "stack") and all(map(is_matrix, operands)):
             return [self._concatenate(equation, operands)]
         if any(isinstance(x, Concatenation) for x in operands):
             return self._use_concatenation(equation, operands)
         if self.adapters and (result := self._bypass_adapter(equation, operands)) is not None:
             return [result]
-        weight = dropconnect.find_operand(equation, operands)
-        # DropConnect's scaling or masking. A weight that is quantized already is tracked through
-        # it, whatever its edition.
-        if weight and (weight.floats is None or self._edition(weight).follows_dropconnect):
-            (values,) = bind(equation, [*map(self.as_array, operands)])
-            return [dropconnect.advance(weight, values)]
+        # The weight that this equation scales or masks for DropConnect, if any.
+        if weight := dropconnect.find_operand(equation, operands):
+            is_quantized = weight.floats is None
+            if is_quantized or self._edition(weight).follows_dropconnect:
+                (values,) = bind(equation, [*map(self.as_array, operands)])
+                return [dropconnect.advance(weight, values)]
         if name in products.KINDS:
             return [self._product(equation, operands)]
         if isinstance(operands[0], WeightView):
@@ -260,28 +281,31 @@ class Reader:
         return bind(equation, [*map(self.as_array, operands)])
 
     def _bypass_adapter(self, equation: JaxprEqn, operands: list[Any]) -> Any:
-        """Runs an equation of a merged LoRA adapter for its gradients; None for other equations.
+        """Evaluates an equation of a merged LoRA adapter so that the adapter is not added twice.
 
-        The base weight already holds W + s A B, so the branch x A B must add zero to the output. It
-        still runs, because A and B get their gradients from it.
+        The model computes x W + s (x A) B, or x (W + s A B), but its weight W already holds
+        W + s A B. So the adapter's branch must add zero. It still runs, because A (`down`) and B
+        (`up`) get their gradients from it. Returns the result, or None for an unrelated equation.
         """
-        primitive, weights = equation.primitive.name, {x.name: x for x in list_views(operands)}
-        for name, adapter in self.adapters.items():
-            # The matmul with B (`up`) gives zeros, but keeps its derivative. A is `down`.
+        primitive = equation.primitive.name
+        weights = {x.name: x for x in list_views(operands)}
+        for base_name, adapter in self.adapters.items():
             if primitive == "dot_general" and adapter.up in weights:
+                # The matmul with B gives zeros, but keeps its derivative.
                 (branch,) = bind(equation, [*map(self._as_array_unobserved, operands)])
                 return _with_derivative_of(jnp.zeros_like(branch), branch)
             if primitive == "dot_general" and adapter.down in weights:
-                # The inputs get their whole gradient through the merged weight.
+                # In x A, x gets no gradient, since it gets all of it through the merged weight.
                 stopped = [x if is_tracked(x) else jax.lax.stop_gradient(x) for x in operands]
-                return bind(equation, [*map(self._as_array_unobserved, stopped)])[0]
-            # In the form W + s A B, the sum stays the tracked weight. If that is quantized, it gets
-            # its gradients through the sum alone.
-            if primitive == "add" and name in weights:
+                (projected,) = bind(equation, [*map(self._as_array_unobserved, stopped)])
+                return projected
+            if primitive == "add" and base_name in weights:
+                # The sum W + s A B equals the merged weight, and is tracked as that.
                 (total,) = bind(equation, [*map(self._as_array_unobserved, operands)])
-                weight = dataclasses.replace(weights[name], like=equation.outvars[0].aval)
+                weight = dataclasses.replace(weights[base_name], like=equation.outvars[0].aval)
                 if weight.floats is not None:
                     return dataclasses.replace(weight, floats=total)
+                # Quantized: later matmuls use its codes, but pass their gradients only to the sum.
                 return dataclasses.replace(weight, is_frozen=True, gradient_source=total)
         return None
 
@@ -317,27 +341,35 @@ class Reader:
             )
 
     def _is_training_any(self, operands: Sequence[Any]) -> bool:
-        """Whether any weight among the operands is being trained, not packed for inference.
+        """Whether the operands include a weight in quantization-aware training.
 
-        A weight in training keeps floats for its gradients: in `Stored.numbers`, as float-typed
-        quantized values, or in the factors of its LoRA adapter.
+        Such a weight has floats that receive its gradients, while a deployed one has only integers.
         """
-        # A view without `floats` is of a quantized weight.
-        stored = (self.stored[x.name] for x in list_views(operands) if x.floats is None)
-        has_factors = bool(self.stored) and any(map(self._is_factor, list_views(operands)))
-        return has_factors or any(
-            x.numbers is not None or jnp.issubdtype(jax.tree.leaves(x.codes)[0].dtype, jnp.floating)
-            for x in stored
-        )
+        weights = list_views(operands)
+        if self.stored and any(map(self._is_factor, weights)):
+            return True  # The LoRA factors of a quantized model are trained.
+        for weight in weights:
+            if weight.floats is not None:  # not quantized
+                continue
+            stored = self.stored[weight.name]
+            if stored.numbers is not None:
+                return True
+            # Unpacked codes carry their own gradients in training, and so have a float dtype.
+            codes = jax.tree.leaves(stored.codes)[0]
+            if jnp.issubdtype(codes.dtype, jnp.floating):
+                return True
+        return False
 
     def _needs_matmul_inputs(self, operands: Sequence[Any]) -> bool:
-        """Whether the inputs of any weight among the operands must be quantized or observed."""
-        return any(
-            # A view with `floats` is being observed; a quantized weight may have an input
-            # quantizer.
-            x.floats is not None or self.stored[x.name].activation is not None
-            for x in list_views(operands)
-        )
+        """Whether the inputs of any weight among the operands must be quantized or observed.
+
+        If so, its matmul must not run inside an opaque kernel, which would hide these inputs.
+        """
+        for weight in list_views(operands):
+            is_observed = weight.floats is not None  # a float weight is tracked only for `watch`
+            if is_observed or self.stored[weight.name].activation is not None:
+                return True
+        return False
 
     def _must_inline_reference(self, operands: Sequence[Any]) -> bool:
         """Whether to inline a reference implementation instead of using its custom derivative.
@@ -349,15 +381,19 @@ class Reader:
     def _may_run_forward_rule(self, operands: Sequence[Any]) -> bool:
         """Whether a custom derivative's forward rule may run on the quantized weights.
 
-        All weights among the operands must be quantized, in training with the straight-through
-        estimator, and without a merged LoRA adapter.
+        That saves a second forward pass on dequantized weights. The user's backward rule knows
+        nothing of quantization, so it is right only where quantizing has the identity as its
+        derivative (the straight-through estimator). All weights among the operands must be
+        quantized in that way and have no merged LoRA adapter, and one must be in training.
         """
-        views = list_views(operands)
-        if any(x.floats is not None or x.name in self.adapters for x in views):
+        weights = list_views(operands)
+        if any(x.floats is not None or x.name in self.adapters for x in weights):
             return False
-        weights = (self.stored[x.name] for x in views)
-        passes = all(forward_rules.passes_gradients(x, x.activation) for x in weights)
-        return passes and self._is_training_any(operands)
+        quantized = (self.stored[x.name] for x in weights)
+        is_straight_through = all(
+            forward_rules.passes_gradients(stored, stored.activation) for stored in quantized
+        )
+        return is_straight_through and self._is_training_any(operands)
 
     def _is_factor(self, value: Any) -> bool:
         """Whether a value is the matrix A or B of a merged LoRA adapter."""
@@ -366,124 +402,158 @@ class Reader:
     def _run_custom_derivative(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         """Evaluates a `custom_jvp` or `custom_vjp` call on quantized weights, keeping its rule.
 
-        The values come from interpreting the body with quantized matmuls and stopped gradients. The
-        derivatives come from the user's rule: applied to that same forward pass where possible, and
-        otherwise to a second call on the dequantized weights.
+        Inlining the call would lose the user's rule, and running it unchanged would not quantize
+        its matmuls. So the values come from interpreting the body, with stopped gradients, and the
+        derivatives from the rule: applied to that same forward pass where possible, and otherwise
+        to a second call on the dequantized weights.
         """
-        stop = jax.lax.stop_gradient
         stored = {x.name: self.stored[x.name] for x in list_views(operands) if x.floats is None}
-
-        def freeze(view: WeightView) -> WeightView:
-            # After DropConnect, `gradient_source` holds the weight's values, so it cannot be
-            # dropped.
-            source = stop(view.gradient_source) if view.dropout else None
-            return dataclasses.replace(view, floats=stop(view.floats), gradient_source=source)
-
-        frozen = map_views(freeze, [x if is_tracked(x) else stop(x) for x in operands])
+        stopped_operands = _stop_gradients(operands)
         arrays = [*map(self._as_array_unobserved, operands)]
         call = custom_derivatives.Call(called_jaxpr(equation), operands, arrays, self.rounding)
-        # Collects the input quantizer of each weight that the body multiplies.
+
+        # The values. `body_matmuls` collects the input quantizer of each weight that is multiplied.
         body_matmuls = forward_rules.Products()
-        reader = dataclasses.replace(
+        body_reader = dataclasses.replace(
             self,
             stored=custom_derivatives.freeze_weights(stored),
             rounding=body_matmuls.record(call.rounding),
-            float_weights=stop(self.float_weights),
+            float_weights=jax.lax.stop_gradient(self.float_weights),
         )
-        # The values. One forward pass can serve the user's rule too, if all input quantizers pass
-        # their gradients straight through and no output is a weight.
-        values = reader.evaluate(call.body, frozen)
-        if (
+        values = body_reader.evaluate(call.body, stopped_operands)
+
+        # The derivatives. The rule can share that forward pass if the input quantizers are all
+        # straight-through, and no output is a weight.
+        shares_forward_pass = (
             self._may_run_forward_rule(operands)
             and all(
-                forward_rules.passes_gradients(stored[n], x)
-                for n, x in body_matmuls.quantizers.items()
+                forward_rules.passes_gradients(stored[name], quantizer)
+                for name, quantizer in body_matmuls.quantizers.items()
             )
             and not any(map(is_tracked, values))
             and not equation.params["num_consts"]  # JAX refuses to differentiate a rule's closure
-        ):
-            self.notes = reader.notes
+        )
+        if shares_forward_pass:
+            self.notes = body_reader.notes
             evaluate = functools.partial(_evaluate_forward_rule, self.planner, self.opens_kernels)
             arrays = [*map(self._as_array_for_backward_pass, operands)]
             return forward_rules.differentiate_once(
                 equation, operands, arrays, values, stored, body_matmuls, evaluate
             )
-        # Otherwise, call the function a second time on dequantized weights, only for its tangents.
-        names = [x.name if isinstance(x, WeightView) else None for x in operands]
-        rule_outputs = bind_for_gradients(equation, call.arrays, names, self.adapters)
-
-        def stays_weight(view: WeightView) -> bool:
-            return view.floats is None and self._edition(view).follows_custom_derivatives
-
-        def attach(value: Any, source: Any) -> Any:
-            """Gives an output of the body the derivative of `source`, from the user's rule."""
-            if self._is_factor(value):  # `_bypass_adapter` must still recognize it
-                return dataclasses.replace(value, floats=_with_derivative_of(value.floats, source))
-            if not is_tracked(value) or not all(map(stays_weight, list_views([value]))):
-                array = reader.as_array(value)
-                if call.differentiates_body and jnp.issubdtype(jnp.result_type(array), jnp.inexact):
-                    source = source + array  # `array` has only the clips' tangent
-                return _with_derivative_of(array, source)
-            if isinstance(value, Concatenation):
-                ends = [*itertools.accumulate(x.like.shape[value.axis] for x in value.parts)]
-                parts = map(attach, value.parts, jnp.split(source, ends[:-1], value.axis))
-                return dataclasses.replace(value, parts=tuple(parts))
-            # The output is still a weight, so its later matmul takes the gradient from `source`.
-            return dataclasses.replace(value, is_frozen=True, gradient_source=source)
-
-        results = [*map(attach, values, rule_outputs)]
-        self.notes = reader.notes
+        weight_names = [x.name if isinstance(x, WeightView) else None for x in operands]
+        second_outputs = bind_for_gradients(equation, call.arrays, weight_names, self.adapters)
+        results = [
+            self._attach_derivative(value, source, call, body_reader)
+            for value, source in zip(values, second_outputs, strict=False)
+        ]
+        self.notes = body_reader.notes
         return results
 
+    def _attach_derivative(
+        self, value: Any, source: Any, call: custom_derivatives.Call, body_reader: "Reader"
+    ) -> Any:
+        """Gives one output of a `custom_jvp` or `custom_vjp` call the derivative of its rule.
+
+        Args:
+            value: the output as computed with quantized matmuls: an array, or a tracked weight.
+            source: the same output of a second call on dequantized weights, which has the
+                derivative of the user's rule.
+            call: the call, which tells whether its body is differentiated too, for learned clips.
+            body_reader: the reader that computed `value`, and records further uses of its weights.
+        """
+
+        def stays_tracked(weight: WeightView) -> bool:
+            return weight.floats is None and self._edition(weight).follows_custom_derivatives
+
+        if self._is_factor(value):  # A LoRA factor stays tracked, for `_bypass_adapter`.
+            return dataclasses.replace(value, floats=_with_derivative_of(value.floats, source))
+        if not is_tracked(value) or not all(map(stays_tracked, list_views([value]))):
+            array = body_reader.as_array(value)
+            if call.differentiates_body and jnp.issubdtype(jnp.result_type(array), jnp.inexact):
+                # The rule knows nothing of the clips. `array` has their derivative, and no other.
+                source = source + array
+            return _with_derivative_of(array, source)
+        if isinstance(value, Concatenation):
+            ends = [*itertools.accumulate(part.like.shape[value.axis] for part in value.parts)]
+            part_sources = jnp.split(source, ends[:-1], value.axis)
+            parts = tuple(
+                self._attach_derivative(part, part_source, call, body_reader)
+                for part, part_source in zip(value.parts, part_sources, strict=True)
+            )
+            return dataclasses.replace(value, parts=parts)
+        # A quantized weight: later matmuls use its codes, but pass their gradients to `source`.
+        return dataclasses.replace(value, is_frozen=True, gradient_source=source)
+
     def _attend(self, step: AttentionStep, operands: list[Any]) -> Sequence[Any]:
-        """Computes attention in the native kernel, unless a query, key or value is a weight."""
-        original = functools.partial(self._interpret, step.original)
-        if any(map(is_tracked, step.factors(operands))):
-            return original(operands)  # whose matmuls use the quantized weight
-        return [step.run([*map(self.as_array, operands)], original)]
+        """Computes attention in the native kernel, unless a query, key or value is a weight.
+
+        `step` stands for all equations of one attention, which its jaxpr `original` holds.
+        """
+        run_original = functools.partial(self._interpret, step.original)
+        queries_keys_and_values = step.factors(operands)
+        if any(map(is_tracked, queries_keys_and_values)):
+            return run_original(operands)  # whose matmuls use the quantized weight
+        return [step.run([*map(self.as_array, operands)], run_original)]
 
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
-        """Applies a non-matmul operation whose first operand is a weight.
+        """Applies a non-matmul operation to a weight, its first operand; `others` are the rest.
 
-        If it only rearranges or selects elements, the results are again `WeightView`s. Otherwise
-        the weight is dequantized, and the operation runs unchanged.
+        If it only rearranges or selects elements, as ``w.T`` and ``w[2]`` do, the results are again
+        `WeightView`s. For any other, such as ``w + 1``, the weight is dequantized.
         """
-        if equation.primitive.name == "all_gather" and self._edition(weight).follows_all_gather:
+        primitive = equation.primitive.name
+        # The view of each result, or None if no view can express it.
+        if primitive == "all_gather" and self._edition(weight).follows_all_gather:
             like: Any = equation.outvars[0].aval
-            results = [all_gathers.follow(weight.view, equation.params, like.shape)]
+            new_views = [all_gathers.follow(weight.view, equation.params, like.shape)]
         elif weight.floats is None and views.gathers_any_number_of_rows(equation):
-            results = [None]  # A view has a static shape, so the whole table is dequantized.
+            new_views = [None]  # A view cannot have the symbolic shape of this exported lookup.
         else:
-            results = views.follow(weight.view, equation, others)
-        if any(view is None for view in results):
+            new_views = views.follow(weight.view, equation, others)
+        if any(view is None for view in new_views):
             return bind(equation, [self.as_array(weight), *others])
-        # Apply the operation to the arrays that travel with the view too.
-        floats, sources = (
-            [None] * len(results) if array is None else bind(equation, [array, *others])
-            for array in (weight.floats, weight.gradient_source)
-        )
-        is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
-        moved = [
-            WeightView(weight.name, view, result.aval, x, is_frozen, source, weight.dropout)
-            for view, x, source, result in zip(
-                results, floats, sources, equation.outvars, strict=True
+
+        def apply_to(array: jax.Array | None) -> Sequence[Any]:
+            return [None] * len(new_views) if array is None else bind(equation, [array, *others])
+
+        # The arrays that a tracked weight carries are rearranged like its view.
+        new_floats, new_sources = apply_to(weight.floats), apply_to(weight.gradient_source)
+        is_frozen = weight.is_frozen or primitive == "stop_gradient"
+        moved = []
+        for view, floats, source, result in zip(
+            new_views, new_floats, new_sources, equation.outvars, strict=True
+        ):
+            assert view is not None
+            moved.append(
+                WeightView(
+                    weight.name, view, result.aval, floats, is_frozen, source, weight.dropout
+                )
             )
-            if view is not None
-        ]
-        if equation.primitive.name != "gather":
-            return moved
-        # A gather may return a fill value for indices out of bounds; flag these in the view.
-        view, (indices,) = moved[0].view, others
-        marked = views.mark_fill(view, weight.view.shape, indices, equation.params)
-        gathered = dataclasses.replace(moved[0], view=marked)
-        # Gathered matrices may still be multiplied as weights; gathered rows are activations.
-        sizes = [size for axis, size in enumerate(view.shape) if axis not in view.picked_axes]
-        if sum(size > 1 for size in sizes) > 1:
-            return [gathered]
+        if primitive == "gather":
+            (gathered,), (indices,) = moved, others
+            return [self._finish_gather(equation, weight, gathered, indices)]
+        return moved
+
+    def _finish_gather(
+        self, equation: JaxprEqn, table: WeightView, gathered: WeightView, indices: Any
+    ) -> Any:
+        """Returns the result of a gather from a weight: as a weight again, or as an array.
+
+        Gathered matrices, as in ``experts[ids]``, stay tracked, since a matmul may use them.
+        Gathered vectors, as in ``embeddings[tokens]``, are activations, and are dequantized.
+        """
+        view = gathered.view
+        # A gather may return a fill value for indices out of bounds, which the view must record.
+        with_fills = views.mark_fill(view, table.view.shape, indices, equation.params)
+        gathered = dataclasses.replace(gathered, view=with_fills)
+        item_shape = [size for axis, size in enumerate(view.shape) if axis not in view.picked_axes]
+        item_rank = len([size for size in item_shape if size > 1])
+        if item_rank > 1:
+            return gathered
         rows = self.as_array(gathered, is_looked_up=True)
         if self.survey is not None:
-            self.survey.add_rows(rows, weight.name)
-        return [rows]
+            self.survey.add_rows(rows, table.name)
+        return rows
 
     def _call(self, function: Callable[..., Any], *operands: Any) -> Any:
         """Traces a function with one result, and interprets it on operands that may be weights."""
@@ -504,19 +574,24 @@ class Reader:
     def _use_concatenation(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
         """Evaluates an equation that has a deferred `Concatenation` of weights as an operand.
 
-        Casts, transposes and matmuls apply to each part separately. For any other operation, the
-        parts are dequantized and concatenated.
+        Its parts are quantized separately, so ``x @ concatenate([a, b], 1)`` is computed as
+        ``concatenate([x @ a, x @ b], 1)``. Casts and transposes also apply to each part. For any
+        other operation, the parts are dequantized and concatenated.
         """
         name, options = equation.primitive.name, equation.params
         position = max(n for n, x in enumerate(operands) if isinstance(x, Concatenation))
         parts, axis = operands[position].parts, operands[position].axis
+        # "pvary" only marks an array as varying across the devices of a `shard_map`.
         if name in ("convert_element_type", "stop_gradient", "transpose", "pvary"):
             parts = tuple(self._call(lambda x: bind(equation, [x]), part) for part in parts)
-            axis = options["permutation"].index(axis) if name == "transpose" else axis
+            if name == "transpose":
+                axis = options["permutation"].index(axis)
             return [Concatenation(parts, axis, equation.outvars[0].aval)]
-        if name == "dot_general" and not is_matrix(operands[1 - position]):
-            multiply = functools.partial(multiply_parts, options, position, axis)
-            return [self._call(multiply, self.as_array(operands[1 - position]), *parts)]
+        if name == "dot_general":
+            other_operand = operands[1 - position]
+            if not is_matrix(other_operand):  # not a weight matrix too
+                multiply = functools.partial(multiply_parts, options, position, axis)
+                return [self._call(multiply, self.as_array(other_operand), *parts)]
         operands = [self.as_array(x) if isinstance(x, Concatenation) else x for x in operands]
         return self._run(equation, operands)
 
@@ -524,90 +599,90 @@ class Reader:
         """Evaluates a matmul or convolution that has a weight as an operand.
 
         The use is reported to `watch`. A quantized weight is then multiplied in its quantized form,
-        and a float weight by the original equation.
-
-        `products.arrange` restates the equation as ``rows @ matrices``. It returns None for
-        unsupported convolutions and ragged matmuls, which then run on the dequantized weight. It is
-        called twice: first to describe the use, and then to compute the result inside
-        `sharding.like_result`, which calls a function with explicit mesh axes made automatic, and
-        gives its result the sharding of the equation's output.
+        and a float weight by the original equation. Convolutions and ragged matmuls of unsupported
+        forms run on the dequantized weight.
         """
         weight_index = _find_weight(*operands[:2])
         weight = operands[weight_index]
         # If both operands are weights, the other one becomes a float array.
-        resolved = [x if n == weight_index else self.as_array(x) for n, x in enumerate(operands)]
-        if isinstance(weight, WeightView) and jnp.iscomplexobj(resolved[1 - weight_index]):
-            return self._multiply_complex(equation, resolved, weight_index)
-        arranged = None
+        operands = [x if n == weight_index else self.as_array(x) for n, x in enumerate(operands)]
+        inputs = operands[1 - weight_index]
+        product = None
         if isinstance(weight, WeightView):
-            # `arrange` reshapes the activations to rows, which explicit sharding might reject. They
-            # can be replicated, since only `watch` reads the rows of this first call.
-            replicated = [
-                x if n == weight_index else sharding.replicate(x) for n, x in enumerate(resolved)
-            ]
-            masked = weight.values if weight.dropout else None
-            arranged = products.arrange(
-                equation, replicated, weight_index, weight.name, weight.view, masked
-            )
-        if arranged is None:
-            return bind(equation, [*map(self.as_array, resolved)])[0]
-        if equation.primitive.name == "dot_general" and (
-            cuts := self._find_split_points(weight, arranged)
-        ):
-            # The view joins several separately quantized matrices, so multiply them one by one.
-            axis, starts = cuts
+            if jnp.iscomplexobj(inputs):
+                return self._multiply_complex(equation, operands, weight_index)
+            product = _describe_product(equation, operands, weight_index)
+        if product is None:
+            return bind(equation, [*map(self.as_array, operands)])[0]
 
-            def multiply_each_matrix(x: jax.Array, whole: jax.Array) -> jax.Array:
-                parts = jnp.split(whole, starts, axis)
+        is_dot = equation.primitive.name == "dot_general"
+        if is_dot and (split_points := self._find_split_points(weight, product)):
+            # The view joins several separately quantized matrices, so multiply them one by one.
+            axis, starts = split_points
+
+            def multiply_each_matrix(x: jax.Array, joined: jax.Array) -> jax.Array:
+                parts = jnp.split(joined, starts, axis)
                 return multiply_parts(equation.params, weight_index, axis, x, *parts)
 
-            return self._call(multiply_each_matrix, resolved[1 - weight_index], weight)
-        self.notes = self.watch(arranged.use, self.notes)
+            return self._call(multiply_each_matrix, inputs, weight)
+
+        self.notes = self.watch(product.use, self.notes)
         if weight.floats is not None:
-            return bind(
-                equation, [*resolved[:weight_index], weight.floats, *resolved[weight_index + 1 :]]
-            )[0]
-        quantizer, clips = self.rounding(arranged.use, self.stored[weight.name])
+            return bind(equation, _replace(operands, {weight_index: weight.floats}))[0]
+        return self._multiply_stored(equation, operands, weight_index, product.use)
+
+    def _multiply_stored(
+        self, equation: JaxprEqn, operands: list[Any], weight_index: int, use: Use
+    ) -> jax.Array:
+        """Computes a matmul or convolution whose operand at `weight_index` is a quantized weight.
+
+        Explicit sharding rejects the reshapes that this needs. So it runs in `like_result`, which
+        makes the mesh axes automatic, and shards the result like the equation's output.
+        """
+        weight = operands[weight_index]
+        quantizer, clips = self.rounding(use, self.stored[weight.name])
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
         def multiply_quantized(
-            view: View, others: list[Any], stored: Stored, clips: Params
+            view: View, arrays: list[Any], stored: Stored, clips: Params
         ) -> jax.Array:
-            """Multiplies the activations in `others` by a view of the quantized weight."""
-            retraced = products.arrange(
-                equation, others, weight_index, weight.name, view, others[weight_index]
-            )
-            assert retraced is not None
-            return retraced.run(stored, (quantizer, clips))
+            masked = arrays[weight_index]
+            product = products.arrange(equation, arrays, weight_index, weight.name, view, masked)
+            assert product is not None
+            return product.run(stored, (quantizer, clips))
 
-        # The weight's slot holds its values after DropConnect, or else None.
-        others = _replace(resolved, {weight_index: weight.values if weight.dropout else None})
+        # The weight's place among the arrays holds its values after DropConnect, or else None.
+        masked = weight.values if weight.dropout else None
+        arrays = _replace(operands, {weight_index: masked})
         like = equation.outvars[0].aval
         y = sharding.like_result(
-            multiply_quantized, like, weight.view, others, self._stored(weight), clips
+            multiply_quantized, like, weight.view, arrays, self._stored(weight), clips
         )
         if weight.gradient_source is None or weight.dropout:
             return y
-        # Keep the value of y, and add the gradient that must flow to `gradient_source`.
-        gradient_operands = [
-            weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in others
+        # The weight came out of a custom derivative or a LoRA sum, whose result must receive its
+        # gradient. A float matmul with that array adds this derivative, and leaves y's value alone.
+        float_operands = [
+            weight.gradient_source if x is None else jax.lax.stop_gradient(x) for x in arrays
         ]
-        return _with_derivative_of(y, y + bind(equation, gradient_operands)[0])
+        (float_product,) = bind(equation, float_operands)
+        return _with_derivative_of(y, y + float_product)
 
     def _multiply_complex(
         self, equation: JaxprEqn, operands: list[Any], weight_index: int
     ) -> jax.Array:
         """Multiplies complex inputs by a real weight W, as Re(x) W + i Im(x) W."""
         like: Any = equation.outvars[0].aval
-        options = equation.params | {"preferred_element_type": jnp.finfo(like.dtype).dtype}
+        real_dtype = jnp.finfo(like.dtype).dtype  # float32 for complex64
+        options = equation.params | {"preferred_element_type": real_dtype}
         real_equation = equation.replace(params=options)
 
         def multiply(*arrays: Any) -> jax.Array:
             """Runs the real equation on the real and imaginary parts, and joins the results."""
-            parts = jnp.real(arrays[1 - weight_index]), jnp.imag(arrays[1 - weight_index])
-            real, imaginary = (
-                bind(real_equation, _replace(arrays, {1 - weight_index: x}))[0] for x in parts
-            )
+            input_index = 1 - weight_index
+            x_real, x_imaginary = jnp.real(arrays[input_index]), jnp.imag(arrays[input_index])
+            (real,) = bind(real_equation, _replace(arrays, {input_index: x_real}))
+            (imaginary,) = bind(real_equation, _replace(arrays, {input_index: x_imaginary}))
             return jax.lax.complex(real, imaginary)
 
         return self._call(multiply, *operands)
@@ -615,10 +690,10 @@ class Reader:
     def _find_split_points(
         self, weight: WeightView, product: Product
     ) -> tuple[int, list[int]] | None:
-        """Returns the axis and indices at which to split a view into its matrices, or None.
+        """Returns the axis and indices at which to split a view into its stored matrices, or None.
 
-        A weight that was trained in shards may be stored as a stack with one matrix per shard. A
-        matmul with the full weight must then multiply these one by one; see `Layout.find_cuts`.
+        A weight [64, 16] trained in two shards of its inputs is stored as [2, 32, 16], each matrix
+        with its own scales. ``x @ w`` must then be split at ``(0, [32])``, into two matmuls.
         None means that no split is needed or possible, that the weight is in float, or that its
         release did not split matmuls.
         """
@@ -626,23 +701,29 @@ class Reader:
             return None
         # Only a weight that is stored as a stack has several matrices that a view could join.
         layout, axes = self.stored[weight.name].layout, product.use.axes
-        return (
-            layout.find_cuts(weight.view, axes) if layout and axes and layout.axes.stack else None
-        )
+        if layout and axes and layout.axes.stack:
+            return layout.find_cuts(weight.view, axes)
+        return None
 
     def as_array(
         self, value: Any, *, is_looked_up: bool = False, for_gradients: bool = False
     ) -> Any:
         """Returns a weight as a float array, dequantized if need be; other values pass through.
 
-        This serves every use but a matmul, and reports that use to `watch`. See `stored.read`.
+        This serves every use but a matmul, and reports that use to `watch`.
+
+        Args:
+            value: an array, a `WeightView` or a `Concatenation`.
+            is_looked_up: whether the use is reported as an embedding lookup.
+            for_gradients: whether only a backward pass needs the array. It may then come from
+                `Stored.numbers`, which saves unpacking the codes.
         """
         if isinstance(value, Concatenation):
             parts = [self.as_array(part, for_gradients=for_gradients) for part in value.parts]
             return jnp.concatenate(parts, value.axis)
         if not isinstance(value, WeightView):
             return value
-        if value.dropout:  # Scaling it has been noted as a use of its values.
+        if value.dropout:  # DropConnect has dequantized it already, and reported that use.
             return value.values
         use = Use(value.name, value.view, is_looked_up=is_looked_up)
         self.notes = self.watch(use, self.notes)
@@ -698,10 +779,14 @@ class Reader:
     def _scan(
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
-        """Rebuilds a `scan`, whose body sees a stacked weight as a view indexed by the iteration.
+        """Rebuilds a `scan` with its body interpreted, and with `notes` added to its carry.
 
-        `unchanged` maps result positions to the weights that the body returns as they came. These
-        stay out of the carry.
+        In a scan over the layers of a weight [layers, in, out], the body gets the view
+        ``weight[index]``, so its matmuls still use the quantized weight.
+
+        `options` are the equation's params. `unchanged` maps result positions to the weights that
+        the body returns as they came. A tracked weight is no JAX type, so None stands in for these
+        in the carry and the outputs, and the body takes them from its closure.
         """
         none_for_unchanged = dict.fromkeys(unchanged)
         constants, state, scanned = split_scan(options, operands)
@@ -710,40 +795,28 @@ class Reader:
         scanned = [
             x if _slice_at_step(x, jnp.zeros((), int)) else self.as_array(x) for x in scanned
         ]
-        # The types of one step's slices, which are the body's last arguments.
-        types = options["jaxpr"].in_avals[len(constants) + len(state) :]
+        slice_types = options["jaxpr"].in_avals[len(constants) + len(state) :]
         invariants = [*constants, *unchanged.values()]
-        # Of a weight that each step uses one layer of, the scan slices the floats (`stacks`),
-        # and the step quantizes its layer. `views_of_layer` has the views into that layer, by
-        # operand position.
+        # To save memory in training, each step may quantize its own layer, sliced from the float
+        # weights `stacks`. Its views then index that layer alone: `views_of_layer`, by position.
         stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, invariants)
         body_reader = self._for_scan_body(invariants)
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
             """Runs the body for one iteration; returns the next (state, notes) and the outputs."""
-            (state, notes), (index, floats, sources, layers) = carry, step
-            slices = [
-                dataclasses.replace(
-                    x,
-                    view=_slice_at_step(x, index),
-                    like=like,
-                    floats=array,
-                    gradient_source=source,
-                )
-                if isinstance(x, WeightView)
-                else array
-                for x, array, source, like in zip(scanned, floats, sources, types, strict=True)
-            ]
-            for place, view in views_of_layer.items():
-                slices[place] = dataclasses.replace(slices[place], view=view)
+            state, notes = carry
+            index, arrays, sources, layers = step
+            slices = _rebuild_slices(scanned, index, arrays, sources, slice_types)
+            for position, view in views_of_layer.items():
+                slices[position] = dataclasses.replace(slices[position], view=view)
             arguments = [*constants, *_replace(state, unchanged), *slices]
             reader = body_reader._with_layers(layers)
-            outputs, notes = reader._within(options["jaxpr"], arguments, notes)
-            outputs = _replace(outputs, none_for_unchanged)
-            return (outputs[: len(state)], notes), outputs[len(state) :]
+            results, notes = reader._within(options["jaxpr"], arguments, notes)
+            results = _replace(results, none_for_unchanged)
+            next_state, outputs = results[: len(state)], results[len(state) :]
+            return (next_state, notes), outputs
 
-        # `scan` can slice only arrays, so `advance` rebuilds each view from its arrays and the
-        # index.
+        # `scan` can slice only arrays, so it gets those that the tracked weights carry.
         arrays = [x.floats if isinstance(x, WeightView) else x for x in scanned]
         sources = [x.gradient_source if isinstance(x, WeightView) else None for x in scanned]
         (state, self.notes), outputs = jax.lax.scan(
@@ -758,31 +831,40 @@ class Reader:
     def _while(
         self, options: dict[str, Any], operands: list[Any], unchanged: Mapping[int, Any]
     ) -> Sequence[Any]:
-        """Rebuilds a `while_loop` with `notes` added to its carry; see `_scan` for `unchanged`."""
+        """Rebuilds a `while_loop` with its body interpreted, and with `notes` added to its carry.
+
+        `options` are the equation's params. `unchanged` maps positions in the state to the weights
+        that the body returns as they came. A tracked weight is no JAX type, so None stands in for
+        these in the carry, and the body takes them from its closure.
+        """
         none_for_unchanged = dict.fromkeys(unchanged)
         condition_constants, body_constants, state = split_while(options, operands)
-        # A while loop has no backward pass, so nothing is gained by quantizing inside it.
+        # Quantizing a layer inside a loop only saves memory for a backward pass, and this has none.
         reader = dataclasses.replace(self, float_weights={})
 
-        # The carry is (state, notes). The notes that the condition would add are dropped.
         def condition(carry: Any) -> jax.Array:
-            arguments = condition_constants + _replace(carry[0], unchanged)
-            return reader._within(options["cond_jaxpr"], arguments, carry[1])[0][0]
+            state, notes = carry
+            arguments = condition_constants + _replace(state, unchanged)
+            (is_unfinished,), _ = reader._within(options["cond_jaxpr"], arguments, notes)
+            return is_unfinished
 
         def advance(carry: Any) -> Any:
-            arguments = body_constants + _replace(carry[0], unchanged)
-            state, notes = reader._within(options["body_jaxpr"], arguments, carry[1])
+            state, notes = carry
+            arguments = body_constants + _replace(state, unchanged)
+            state, notes = reader._within(options["body_jaxpr"], arguments, notes)
             return _replace(state, none_for_unchanged), notes
 
         def advance_unfinished(carry: Any) -> Any:
             """Updates only the examples whose condition holds; `vmap` gives each its own."""
-            (state, notes), is_unfinished = advance(carry), condition(carry)
+            old_state, _ = carry
+            new_state, notes = advance(carry)
+            is_unfinished = condition(carry)
 
             def select(new: jax.Array, old: jax.Array) -> jax.Array:
-                rows = jnp.expand_dims(is_unfinished, range(is_unfinished.ndim, new.ndim))
-                return jnp.where(rows, new, old)
+                mask = jnp.expand_dims(is_unfinished, range(is_unfinished.ndim, new.ndim))
+                return jnp.where(mask, new, old)
 
-            return jax.tree.map(select, state, carry[0]), notes
+            return jax.tree.map(select, new_state, old_state), notes
 
         state = [*map(self.as_array, _replace(state, none_for_unchanged))]
         has_batched_condition = options["cond_jaxpr"].out_avals[0].shape != ()
@@ -794,49 +876,61 @@ class Reader:
         return state
 
     def _cond(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """Rebuilds a `cond` or `platform_dependent`, whose branches see weights as views."""
+        """Rebuilds a `cond` or `platform_dependent`, whose branches see weights as views.
+
+        Both are one primitive, with the params `options`. `platform_dependent` often chooses
+        between a GPU kernel and, as its default and last branch, a reference in plain JAX.
+        """
         index, *arguments = operands
-        platforms = options.get("branches_platforms")
-        # Whether the default branch is marked as the reference implementation of the other
-        # platforms' kernels.
+        platforms = options.get("branches_platforms")  # for each branch; None for an ordinary cond
         has_reference = platforms and custom_derivatives.calls_reference(options["branches"][-1])
         reader = dataclasses.replace(self, opens_kernels=True) if has_reference else self
+        # Each takes only the notes: tracked weights are no JAX types, and come from the closure.
         branches = [
             lambda notes, branch=branch: reader._within(branch, arguments, notes)
             for branch in options["branches"]
         ]
         if has_reference and self._must_inline_reference(arguments):
-            # The kernel of another platform would hide the matmuls of the default, which is last.
-            outputs, self.notes = branches[-1](self.notes)
+            # A kernel would hide the matmuls whose inputs are needed, so only the reference runs.
+            reference = branches[-1]
+            outputs, self.notes = reference(self.notes)
         elif platforms:
-            pairs = zip(platforms, branches, strict=True)
-            chosen = {name: branch for names, branch in pairs for name in names or ["default"]}
-            outputs, self.notes = jax.lax.platform_dependent(self.notes, **chosen)
+            by_platform = {}
+            for names, branch in zip(platforms, branches, strict=True):
+                by_platform |= dict.fromkeys(names or ["default"], branch)
+            outputs, self.notes = jax.lax.platform_dependent(self.notes, **by_platform)
         else:
             outputs, self.notes = jax.lax.switch(index, branches, self.notes)
         return outputs
 
     def _remat(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """Rebuilds a `jax.checkpoint` with its policy, and quantizes its layers inside it."""
+        """Rebuilds a `jax.checkpoint` with its body interpreted; `options` are its params.
+
+        The float `layers` that the body uses are quantized inside it. The backward pass then
+        recomputes their dequantized copies, instead of keeping these in memory.
+        """
         layers, operands = layer_slices.for_checkpoint(self.float_weights, operands)
 
         def run(arrays: list[Any], layers: FloatWeights, notes: Notes) -> Any:
-            # `arrays` has None for each tracked weight, which is no JAX type and comes from the
-            # closure.
-            arguments = [x if n is None else n for x, n in zip(operands, arrays, strict=True)]
+            arguments = [
+                operand if array is None else array
+                for operand, array in zip(operands, arrays, strict=True)
+            ]
             return self._with_layers(layers)._within(options["jaxpr"], arguments, notes)
 
+        # A tracked weight is no JAX type, so `run` gets None and takes it from its closure.
         arrays = [None if is_tracked(x) else x for x in operands]
         prevent_cse = options["prevent_cse"] is not False
-        run = jax.checkpoint(run, prevent_cse=prevent_cse, policy=options["policy"])
-        outputs, self.notes = run(arrays, layers, self.notes)
+        checkpointed = jax.checkpoint(run, prevent_cse=prevent_cse, policy=options["policy"])
+        outputs, self.notes = checkpointed(arrays, layers, self.notes)
         return outputs
 
     def _shard_map(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
         """Rebuilds a `jax.shard_map`, whose body sees each weight's shard as a view.
 
-        A quantized weight is sharded if the mesh splits only its stack of matrices, and is
-        replicated otherwise; see `shards`. The devices' `notes` are combined by `merge`.
+        A tracked weight is no JAX type. So its arrays enter the `shard_map` separately (its floats,
+        its `gradient_source` and its `Stored` form), and each device reassembles it. The devices'
+        `notes` are combined by `merge`. `options` are the equation's params.
         """
         mesh, specs, body = options["mesh"], options["in_specs"], options["jaxpr"]
         axes = tuple(name for name in mesh.axis_names if name in options["newly_manual_axes"])
@@ -848,15 +942,7 @@ class Reader:
         }
         arrays = [x.floats if n in weights else self.as_array(x) for n, x in enumerate(operands)]
         sources = [weights[n].gradient_source if n in weights else None for n in range(len(arrays))]
-        names = [x.name for x in weights.values()]
-        stored, stored_specs = {}, {}
-        for place, weight in weights.items():
-            if weight.floats is None:
-                full, is_passed_once = (self.stored[weight.name], names.count(weight.name) == 1)
-                is_split = is_passed_once and shards.splits_stack(weight, full, specs[place], mesh)
-                spec = PartitionSpec(specs[place][0]) if is_split else PartitionSpec()
-                stored[weight.name] = shards.place(full, spec, mesh)
-                stored_specs[weight.name] = spec
+        stored, stored_specs = self._shard_stored(weights, specs, mesh)
 
         def run(
             arguments: list[Any], sources: list[Any], stored: dict[str, Stored], notes: Notes
@@ -864,15 +950,16 @@ class Reader:
             """Runs the body on one device's shards; returns its outputs and its notes."""
             for place, weight in weights.items():
                 like = body.invars[place].aval
-                # A device's part of a split stack is a whole weight of its own. Of a replicated
-                # weight, the device views its shard.
-                if stored_specs.get(weight.name):
+                is_split = bool(stored_specs.get(weight.name))
+                if is_split:  # The device's matrices are a whole weight of their own.
                     stored[weight.name] = shards.describe_shard(stored[weight.name], like.shape)
                     view = View.whole(like.shape)
-                else:
+                else:  # The view selects the device's shard from the full weight.
                     view = shards.view_shard(weight.view, specs[place])
-                local = {"floats": arguments[place], "gradient_source": sources[place]}
-                arguments[place] = dataclasses.replace(weight, view=view, like=like, **local)
+                floats, source = arguments[place], sources[place]
+                arguments[place] = dataclasses.replace(
+                    weight, view=view, like=like, floats=floats, gradient_source=source
+                )
             reader = dataclasses.replace(
                 self, stored=stored, notes=varying.over(notes, axes), float_weights={}
             )
@@ -892,6 +979,69 @@ class Reader:
             self.notes = jax.tree.map(self.merge, self.notes, device_notes)
         return outputs
 
+    def _shard_stored(
+        self, weights: Mapping[int, WeightView], specs: Sequence[Any], mesh: Any
+    ) -> tuple[dict[str, Stored], dict[str, PartitionSpec]]:
+        """Returns the quantized weights that enter a `shard_map` and their specs, both by name.
+
+        `weights` and the user's `specs` are by operand position. Packed codes can be divided only
+        between whole matrices: a stack [experts, in, out] that is sharded by experts is split, and
+        any other weight is replicated.
+        """
+        names = [weight.name for weight in weights.values()]
+        stored, stored_specs = {}, {}
+        for position, weight in weights.items():
+            if weight.floats is not None:  # not quantized
+                continue
+            full, user_spec = self.stored[weight.name], specs[position]
+            is_passed_once = names.count(weight.name) == 1  # or it might need two different specs
+            is_split = is_passed_once and shards.splits_stack(weight, full, user_spec, mesh)
+            spec = PartitionSpec(user_spec[0]) if is_split else PartitionSpec()
+            stored[weight.name] = shards.place(full, spec, mesh)
+            stored_specs[weight.name] = spec
+        return stored, stored_specs
+
+
+def _report_outputs(survey: Survey, outputs: Sequence[Any], arguments: Sequence[Any]) -> None:
+    """Tells the search for LoRA adapters what a jaxpr returns.
+
+    For that search, returning a matmul's result is a use of it, but handing back a weight is not.
+    """
+    survey.adapter_search.consume(outputs)
+    argument_ids = {*map(id, arguments)}
+    for output in outputs:
+        if not isinstance(output, WeightView) or id(output) in argument_ids:
+            continue
+        # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
+        if any(output.view is argument.view for argument in list_views(arguments)):
+            survey.adapter_search.note_return(output.name)
+
+
+def _stop_gradients(operands: Sequence[Any]) -> list[Any]:
+    """Applies `stop_gradient` to arrays, and to the arrays that tracked weights carry."""
+
+    def stop_weight(weight: WeightView) -> WeightView:
+        # `gradient_source` only receives gradients and can be dropped, except after DropConnect,
+        # when it holds the weight's values.
+        source = jax.lax.stop_gradient(weight.gradient_source) if weight.dropout else None
+        floats = jax.lax.stop_gradient(weight.floats)
+        return dataclasses.replace(weight, floats=floats, gradient_source=source)
+
+    with_stopped_arrays = [x if is_tracked(x) else jax.lax.stop_gradient(x) for x in operands]
+    return map_views(stop_weight, with_stopped_arrays)
+
+
+def _describe_product(
+    equation: JaxprEqn, operands: Sequence[Any], weight_index: int
+) -> Product | None:
+    """Restates a matmul or convolution as ``rows @ matrices`` for `watch`; None if unsupported."""
+    weight = operands[weight_index]
+    # Explicit sharding might reject the reshape of the activations to rows. They can be
+    # replicated, since these rows are only observed, and never multiplied.
+    replicated = [x if n == weight_index else sharding.replicate(x) for n, x in enumerate(operands)]
+    masked = weight.values if weight.dropout else None
+    return products.arrange(equation, replicated, weight_index, weight.name, weight.view, masked)
+
 
 def _evaluate_forward_rule(
     planner: Planner | None,
@@ -901,20 +1051,31 @@ def _evaluate_forward_rule(
     stored: Mapping[str, Stored],
     rounding: forward_rules.Rounder,
 ) -> list[Any]:
-    """Interprets a custom derivative's forward rule; returns its results and residuals."""
+    """Interprets the jaxpr `closed` of a custom derivative's forward rule, with quantized matmuls.
+
+    Returns its results and residuals as arrays. The other arguments are fields of `Reader`.
+    """
     reader = Reader(stored, rounding, planner=planner, opens_kernels=opens_kernels)
-    # No result of such a call is a weight, so these are residuals.
-    return [*map(reader._as_array_for_backward_pass, reader.evaluate(closed, arguments))]
+    outputs = reader.evaluate(closed, arguments)
+    # The caller has ruled out weights as results, so any weight here is a residual.
+    return [*map(reader._as_array_for_backward_pass, outputs)]
 
 
 def _with_unpacked_copy(weight: Stored) -> Stored:
-    """Adds an unpacked int8 copy to a packed weight in training; deployed weights stay small."""
+    """Adds an unpacked int8 copy to a packed weight in training, so that a loop unpacks it once.
+
+    A deployed weight is returned unchanged, to keep it small.
+    """
     packed = weight.codes.codes
-    # Only a weight in training has `numbers`. The subclass of `PackedCodes` has a copy already.
-    if weight.numbers is None or type(packed) is not PackedCodes:
+    is_training = weight.numbers is not None
+    # Not `isinstance`: the subclass of `PackedCodes` has a copy already.
+    if not is_training or type(packed) is not PackedCodes:
         return weight
+    # Under explicit sharding, the copy is sharded like `numbers`. No view is needed for it.
     like = jax.typeof(weight.numbers)
-    unpacked = sharding.like_result(lambda _, x: x.unpack(), like, View.whole(like.shape), packed)
+    unpacked = sharding.like_result(
+        lambda _view, codes: codes.unpack(), like, View.whole(like.shape), packed
+    )
     codes: Any = packed.with_copy(unpacked)
     return dataclasses.replace(weight, codes=weight.codes.replace(codes))
 
@@ -948,12 +1109,42 @@ def _find_weight(left: Any, right: Any) -> int:
     if not isinstance(right, WeightView):
         return 0
     # Of two weights, one that is indexed dynamically, as a lookup is, counts as the activation.
-    return int(not (isinstance(left, WeightView) and right.view.picks and not left.view.picks))
+    if isinstance(left, WeightView) and right.view.picks and not left.view.picks:
+        return 0
+    return 1
 
 
 def _slice_at_step(value: Any, index: jax.Array) -> View | None:
     """Returns the view ``value[index]`` of a scanned weight; None if that is not expressible."""
     if not isinstance(value, WeightView):
         return None
-    view = value.view.pick({0: index}, (1, *value.view.shape[1:]), mesh_axes=())
-    return view and view.reshape(value.view.shape[1:])
+    slice_shape = value.view.shape[1:]
+    # A dynamic slice of length 1 along axis 0. Its index is no device's position on a mesh axis.
+    sliced = value.view.pick({0: index}, (1, *slice_shape), mesh_axes=())
+    return None if sliced is None else sliced.reshape(slice_shape)
+
+
+def _rebuild_slices(
+    scanned: Sequence[Any],
+    index: jax.Array,
+    arrays: Sequence[Any],
+    sources: Sequence[Any],
+    types: Sequence[Any],
+) -> list[Any]:
+    """Returns ``operand[index]`` for each operand that a scan slices; weights stay tracked.
+
+    `jax.lax.scan` slices only arrays. `arrays` has its slice of each plain operand, or of a tracked
+    weight's `floats`, and `sources` that of a weight's `gradient_source`. `types` are the abstract
+    values that the scan's body expects.
+    """
+    slices = []
+    for operand, array, source, like in zip(scanned, arrays, sources, types, strict=True):
+        if isinstance(operand, WeightView):
+            view = _slice_at_step(operand, index)
+            weight = dataclasses.replace(
+                operand, view=view, like=like, floats=array, gradient_source=source
+            )
+            slices.append(weight)
+        else:
+            slices.append(array)
+    return slices

@@ -73,14 +73,15 @@ def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
 def judge(
     name: str, shape: tuple[int, ...], site: Site, survey: Survey, constants: Mapping[str, str]
 ) -> candidates.Candidate | str:
-    """Returns a parameter as a `Candidate` for `low_bits`, or the reason why it stays in float.
+    """Returns a parameter as a `Candidate` for quantization, or the reason why it stays in float.
 
-    `constants` is the result of `candidates.find_constants`.
+    `constants` classifies the parameters whose values look like masks, sinusoids or filters.
     """
-    # A gain's inputs are rows of one element, which the default input quantizer, with one scale per
-    # row, keeps exact. Other quantizers do not, and stored models have been trained with their
-    # errors and clipping thresholds.
-    keeps_gain_inputs_exact = site.quantizer in map(quantize_rows, (2, 3, 4, 8, 32))
+    # A gain is sometimes written as a matmul whose input rows have one element each. With a scale
+    # per row, at any bit width, these stay exact, so leaving the gain in float does not affect
+    # them. Other input quantizers add errors, with which existing models have been trained.
+    per_row_quantizers = map(quantize_rows, (2, 3, 4, 8, 32))
+    keeps_gain_inputs_exact = site.quantizer in per_row_quantizers
     return candidates.judge(
         name, shape, survey, constants.get(name), skips_gains=keeps_gain_inputs_exact
     )
@@ -98,59 +99,118 @@ def choose(
 ) -> Recipe | str:
     """Returns the `Recipe` that quantizes a parameter, or the reason why it stays in float.
 
-    A parameter that the policy names gets its quantizer as it is: also if it is a router, and
-    without balancing its inputs. See `Policy.names`.
+    Args:
+        name: the parameter's path.
+        shape: its shape.
+        quantizer: the weight quantizer that the policy assigns to it.
+        site: where and how its input activations are quantized.
+        survey: how the model uses its parameters.
+        constants: the kind of each parameter whose values look like a mask, sinusoid or filter.
+        is_named: whether the policy has a rule for this parameter in particular. It is then
+            quantized even if it is a router, and its inputs are not balanced.
     """
     # The factors A and B of a merged LoRA adapter are not quantized themselves.
     if name in survey.factors:
         return candidates.ADAPTER
-    edition = survey.find_edition(name)
-    # The fields `activation`, `site` and `edition` of a `Recipe`, after `packs` and `convolution`.
-    shared_fields = site.quantizer, site.name, edition
+    if not quantizer.chooses_weights:
+        return _choose_for_any_weight(name, shape, quantizer, site, survey, is_named=is_named)
+
     # The quantizers of `low_bits` and of other runtimes' formats skip unsuitable parameters.
-    if quantizer.chooses_weights:
-        if name in survey.routers and not is_named:
-            return candidates.ROUTER
-        if isinstance(candidate := judge(name, shape, site, survey, constants), str):
-            return candidate
-        # Another runtime's format; `Stepped` is the quantizer of `low_bits`.
-        if not isinstance(quantizer, Stepped):
-            if any(use.is_convolved for use in survey.uses[name]):
-                return "convolved, but this format quantizes only matrices, not convolution kernels"
-            layout, group_size = candidate.layout, quantizer.blocks.size
-            if isinstance(quantizer, GpuFormat) and layout.matrices[-2] % group_size:
-                return describe_partial_group(group_size)
-            if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
-                # Form the groups in the order of the weight's own axes, not in that of the matmul.
-                inputs = tuple(sorted(layout.axes.inputs))
-                layout = Layout(layout.shape, layout.axes._replace(inputs=inputs))
-            return Recipe(quantizer, layout, True, "", *shared_fields)
-        # The rotation would fill the zeros of a frozen, sparse matrix with errors.
-        if candidates.is_filter(name, survey, constants.get(name)):
-            return candidates.FILTER
-        is_native = candidate.convolution in (convolutions.PIXELS, convolutions.PATCHES)
-        if isinstance(quantizer, SingleStep) and is_native:
-            # The native convolution multiplies 8-bit values exactly only up to this magnitude.
-            quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
-        balances = edition.balances_inputs and not is_named
-        return Recipe(
-            quantizer, candidate.layout, True, candidate.convolution, *shared_fields, balances
-        )
-    # Any other quantizer applies to each weight that its rule matches.
+    if name in survey.routers and not is_named:
+        return candidates.ROUTER
+    candidate = judge(name, shape, site, survey, constants)
+    if isinstance(candidate, str):
+        return candidate
+    if not isinstance(quantizer, Stepped):
+        return _choose_for_runtime_format(name, candidate.layout, quantizer, site, survey)
+
+    # `Stepped`, the quantizer of `low_bits`, rotates the weight. That would fill the zeros of a
+    # frozen, sparse matrix, such as a filter bank, with errors.
+    if candidates.is_filter(name, survey, constants.get(name)):
+        return candidates.FILTER
+    is_native = candidate.convolution in (convolutions.PIXELS, convolutions.PATCHES)
+    if isinstance(quantizer, SingleStep) and is_native:
+        # The native convolution multiplies 8-bit values exactly only up to this magnitude.
+        quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
+    edition = survey.find_edition(name)
+    return Recipe(
+        quantizer,
+        candidate.layout,
+        packs=True,
+        convolution=candidate.convolution,
+        activation=site.quantizer,
+        site=site.name,
+        edition=edition,
+        balances_inputs=edition.balances_inputs and not is_named,
+    )
+
+
+def _choose_for_runtime_format(
+    name: str, layout: Layout, quantizer: Quantizer, site: Site, survey: Survey
+) -> Recipe | str:
+    """Returns the recipe for another runtime's format, or the reason why a weight stays in float.
+
+    These formats, such as llama.cpp's Q4_0, hold matrices with one scale per group of inputs.
+    """
+    if any(use.is_convolved for use in survey.uses[name]):
+        return "convolved, but this format quantizes only matrices, not convolution kernels"
+    num_inputs, group_size = layout.matrices[-2], quantizer.blocks.size
+    if isinstance(quantizer, GpuFormat) and num_inputs % group_size:
+        return describe_partial_group(group_size)
+    edition = survey.find_edition(name)
+    if edition.groups_by_weight_axes or not isinstance(quantizer, Q4Zero):
+        # With several input axes, such as (heads, size), the groups follow the weight's own order
+        # of axes, and not the order in which an einsum happens to list them.
+        input_axes = tuple(sorted(layout.axes.inputs))
+        layout = Layout(layout.shape, layout.axes._replace(inputs=input_axes))
+    return Recipe(
+        quantizer,
+        layout,
+        packs=True,
+        convolution="",
+        activation=site.quantizer,
+        site=site.name,
+        edition=edition,
+    )
+
+
+def _choose_for_any_weight(
+    name: str,
+    shape: tuple[int, ...],
+    quantizer: Quantizer,
+    site: Site,
+    survey: Survey,
+    *,
+    is_named: bool,
+) -> Recipe | str:
+    """Returns the recipe for a quantizer that applies to every weight that its rule matches.
+
+    Only a matmul or a lookup shows which axes are inputs and outputs. For a parameter with neither,
+    this returns the reason why it stays in float.
+    """
     uses = survey.uses.get(name, [])
-    # How a weight is multiplied tells which of its axes are inputs and outputs.
-    if (layout := weights.layout_of(shape, uses)) is None:
+    layout = weights.layout_of(shape, uses)
+    if layout is None:
         return "not used in a matmul" if uses or is_named else candidates.UNUSED
-    # Convolutions read packed values in the native kernel, or as matmuls of patches.
-    is_native = convolutions.fits_kernel(quantizer, site.quantizer) and (
+    # Matmuls can always read bit-packed values. A convolution can if it runs as a matmul of
+    # patches, as it does with one input scale per patch, or in the native kernel.
+    fits_native_kernel = convolutions.fits_kernel(quantizer, site.quantizer) and (
         quantizer.blocks.kind != "group"
     )
     has_row_scales = site.quantizer is not None and site.quantizer.blocks == CHANNEL
+    convolution_uses = [use for use in uses if use.is_convolved]
     packs = has_row_scales or all(
-        is_native and _is_faster_in_integers(layout, use) for use in uses if use.is_convolved
+        fits_native_kernel and _is_faster_in_integers(layout, use) for use in convolution_uses
     )
-    adapted = weights.adapt(quantizer, layout, uses)
-    return Recipe(adapted, layout, packs, "", *shared_fields)
+    return Recipe(
+        weights.adapt(quantizer, layout, uses),
+        layout,
+        packs=packs,
+        convolution="",
+        activation=site.quantizer,
+        site=site.name,
+        edition=survey.find_edition(name),
+    )
 
 
 def describe_partial_group(group_size: int) -> str:
@@ -167,8 +227,16 @@ def is_required(policy: Policy, name: str) -> bool:
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
-    """Raises if a parameter that the policy explicitly names would stay in float."""
-    in_float = (n for n, x in decisions.items() if isinstance(x, str) and x != candidates.ADAPTER)
+    """Raises if a parameter that the policy explicitly names would stay in float.
+
+    `decisions` has each parameter's recipe, or its reason to stay in float. LoRA factors are
+    exempt, since they are merged into their base weight.
+    """
+    in_float = (
+        name
+        for name, decision in decisions.items()
+        if isinstance(decision, str) and decision != candidates.ADAPTER
+    )
     if missed := sorted(name for name in in_float if is_required(policy, name)):
         raise ValueError(
             f"`policy` quantizes {', '.join(missed)}, which `function` uses in no matmul, "
@@ -211,14 +279,15 @@ def warn_of_floats(
 
 
 def log_hidden_uses(survey: Survey, paths: Mapping[str, str], decisions: Mapping[str, Any]) -> None:
-    """Logs the matrices whose uses a barrier or a concatenation hides, however few they are.
+    """Logs the matrices whose matmuls could not be traced, and what the user can do about it.
 
-    This is no warning, since the hidden uses need not be matmuls.
+    A weight is not tracked through `optimization_barrier`, or through a concatenation with other
+    arrays. This is only logged, not warned of, since what follows need not be a matmul.
 
     Args:
         survey: the `Survey` of the first call that uses the weights.
         paths: the name of each weight, by its key in the survey.
-        decisions: a recipe or a reason for each name.
+        decisions: a recipe, or a reason to stay in float, for each name.
     """
     by_kind = collections.defaultdict(list)
     for key, name in paths.items():

@@ -55,9 +55,10 @@ class Blocks(NamedTuple):
 
 
 def cut_inputs(layout: Layout, convolution: str) -> Blocks:
-    """Chooses the padding and rotation size of a weight's input axis.
+    """Chooses the padding of a weight's input axis, and the block size of its Hadamard rotation.
 
-    `convolution` is the weight's convolution method, if any; see `Stored.convolution`.
+    A matrix with 80 inputs is padded by 16 to whole groups, and its 96 inputs are rotated in blocks
+    of 32. `convolution` is how a convolution with this weight runs, or "" for a matmul.
     """
     inputs = layout.matrices[-2]
     padding = -inputs % GROUP
@@ -70,7 +71,10 @@ def cut_inputs(layout: Layout, convolution: str) -> Blocks:
 
 
 def draw_signs(number: int) -> np.ndarray:
-    """Draws fixed signs, which keep a Hadamard transform from gathering a mean in one element."""
+    """Returns `number` random signs, the same in every call, to apply before a Hadamard transform.
+
+    Without them, the transform would turn a common mean of its inputs into one large outlier.
+    """
     return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
 
 
@@ -96,7 +100,7 @@ def find_input_factors(
     # The mean square of each input's weights, [..., in / taps], averaged over the taps.
     mean_squares = gather_last_axis(jnp.square(matrices).mean(-1))
     mean_squares = mean_squares.reshape(*stack, taps, -1).mean(-2)
-    # Zeros, as of padding, say nothing about units.
+    # The smallest that is not zero: zeros, as of padding, say nothing about an input's units.
     smallest = jnp.where(mean_squares > 0, mean_squares, jnp.inf).min(-1, keepdims=True)
     largest, mean = mean_squares.max(-1, keepdims=True), mean_squares.mean(-1, keepdims=True)
     is_uneven = (smallest * _MAX_UNEVENNESS**2 < mean) & jnp.isfinite(mean)
@@ -104,14 +108,15 @@ def find_input_factors(
     halvings = jnp.round(jnp.log2(largest / jnp.maximum(mean_squares, smallest)) / 2)
     halvings = jnp.where(is_uneven, jnp.minimum(halvings, UNUSED_HALVINGS), 0).astype(jnp.int32)
     if edition.balances_all_inputs:
-        # Real inputs with all-zero weights get the smallest factor, unless the whole matrix is
-        # zero.
-        is_input = np.arange(inputs // taps) < inputs // taps - padding
-        is_unused = (
-            (mean_squares == 0) & (largest > 0) & jnp.broadcast_to(is_input, mean_squares.shape)
-        )
+        # An input with all-zero weights gets the smallest factor, unless it is only padding or the
+        # whole matrix is zero.
+        inputs_per_tap = inputs // taps
+        is_real_input = np.arange(inputs_per_tap) < inputs_per_tap - padding
+        has_zero_weights = (mean_squares == 0) & (largest > 0)
+        is_unused = has_zero_weights & jnp.broadcast_to(is_real_input, mean_squares.shape)
         halvings = jnp.where(is_unused, UNUSED_HALVINGS, halvings)
-    return jnp.tile(1 / (1 << halvings).astype(matrices.dtype), taps)
+    factors = 1 / (1 << halvings).astype(matrices.dtype)  # exactly 2^-halvings
+    return jnp.tile(factors, taps)
 
 
 @functools.partial(
@@ -133,21 +138,34 @@ def round_rotated(
 ) -> Stored:
     """Quantizes a weight for training: rescales its inputs, rotates it and rounds to nearest.
 
-    At 2 to 4 bits, each group of 32 inputs gets its own step size; see `Stepped`. Without `packs`,
-    the result can only be dequantized, by `stored.all_numbers`, and not multiplied.
+    For smoothing factors s and a blockwise Hadamard matrix H, the result has codes and scales with
+    W = diag(s) H (codes * scale), up to rounding. Gradients pass straight through to `parameter`.
+
+    Args:
+        parameter: the float weight, in the model's shape.
+        quantizer: its quantizer. At 2 to 4 bits, each group of 32 inputs gets its own step.
+        layout: how the parameter is arranged as matrices ``[..., in, out]``.
+        convolution: how a convolution with this weight runs, or "" for a matmul.
+        balances_inputs: whether inputs with tiny weights are rescaled before the rotation.
+        rotates: False leaves out the Hadamard transform, for a weight whose zeros must stay zero.
+        edition: the release whose rules apply.
+        packs: whether to bit-pack the codes. If not, the result can only be dequantized, by
+            `stored.all_numbers`, and not multiplied.
     """
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
     rotation = rotation if rotates else 1
     # Random signs, the same for each tap (spatial position) of a convolution kernel.
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
-    # [..., in]. The root makes the Hadamard transform orthonormal.
+    # [..., in]. Dividing by the square root makes the Hadamard transform orthonormal.
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
     if balances_inputs:
         values = jax.lax.stop_gradient(matrices)
-        if not rotates:  # An input with few weights, as at the tip of a triangle, is not tiny.
+        if not rotates:
+            # Measure each input by its nonzero weights alone. One with few of them, as at the tip
+            # of a triangular matrix, would otherwise seem to have tiny weights.
             densities = jnp.mean(values != 0, -1, keepdims=True, dtype=values.dtype)
             values = values * jax.lax.rsqrt(jnp.where(densities > 0, densities, 1))
         factors = find_input_factors(values, taps, padding, edition)
@@ -178,19 +196,27 @@ def round_rotated(
 def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Array) -> Stored:
     """Bit-packs a quantized weight, and adds the dequantized floats that the backward pass uses.
 
-    These floats, `Stored.numbers`, pass their gradients straight through to `matrices`.
+    Packed integers carry no gradients. These floats, `Stored.numbers`, do, and pass them straight
+    through to the float weight.
+
+    Args:
+        stored: the quantized weight, with unpacked codes that are not yet multiplied by `steps`.
+        steps: ``[..., in / 32, out]``, or None if the quantizer has none.
+        matrices: ``[..., in, out]``, the float weight from which `stored` was quantized.
     """
     codes = stored.codes
     numbers = dequantize(codes.replace(_times_steps(codes.codes, steps)))
     if stored.smoothing is not None:
-        # Back to the basis of `matrices`. Only gradients are multiplied by these numbers, so
-        # the default precision is enough, which unlike `from_code_basis` uses tensor cores.
+        # Undo the rotation and the smoothing, block by block. The numbers only multiply gradients,
+        # so the default precision, which uses tensor cores, is enough.
         basis = basis_blocks(stored.smoothing, stored.rotation)
         with jax.named_scope(WEIGHT_BASIS):
-            numbers = (basis @ numbers.reshape(*basis.shape[:-1], -1)).reshape(numbers.shape)
-    # The storage width. With steps, `max_abs_code` bounds a value times its step, not the value.
-    bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
-    packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))
+            blocks = numbers.reshape(*basis.shape[:-1], -1)  # [..., blocks, rotation, out]
+            numbers = (basis @ blocks).reshape(numbers.shape)
+    # Four bits hold -8 to 7. Codes with steps always fit: their `max_abs_code` includes the step.
+    fits_four_bits = codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8)
+    storage_bits = 4 if fits_four_bits else 8
+    packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, storage_bits, steps)))
     return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))
 
 

@@ -119,26 +119,39 @@ class _Search:
         return [self._describe_result(equation, operands)] * len(equation.outvars)
 
     def _describe_result(self, equation: JaxprEqn, operands: list[_Flow]) -> _Flow:
-        """Returns the `_Flow` of the results of an equation that has no nested jaxpr."""
+        """Returns the `_Flow` of the results of an equation that has no nested jaxpr.
+
+        In ``top_k(softmax(x @ w.T))``, the transpose has w among its `weights`, the matmul and the
+        softmax have it among their `scores`, and `top_k` among its `choices`.
+        """
         name, merged = equation.primitive.name, _merge(operands)
         if _only_transforms_weights(equation, operands):
             return merged
         if name in products.KINDS:
             return self._describe_product(equation, operands)
         if name in ("gather", "dynamic_slice") and operands[0].weights:
-            return _Flow(ancestors=merged.ancestors)  # The embedding of a chosen token is no gate.
-        # A selection turns scores into a choice. Any other result is an activation, and no weight.
+            # An embedding lookup forgets the choice of its token, or it would pass for a gate.
+            return _Flow(ancestors=merged.ancestors)
+        # Comparing one weight's scores with each other selects too, as in `scores == scores.max()`.
         compares_scores = name in _COMPARISONS and operands[0].scores & operands[1].scores
         if name in _SELECTIONS or compares_scores:
             return _Flow(choices=merged.choices | merged.scores, ancestors=merged.ancestors)
+        # Any other result is an activation, which inherits every fact but that of being a weight.
         return dataclasses.replace(merged, weights=frozenset())
 
     def _describe_product(self, equation: JaxprEqn, operands: list[_Flow]) -> _Flow:
-        """Returns the `_Flow` of a matmul's result, and records its weight's number of outputs."""
+        """Returns the `_Flow` of a matmul's result: the scores of its weight, if it has one.
+
+        Any such weight may turn out to be a router. So its first matmul records its number of
+        outputs, which would be the number of experts, and the weights upstream, which cannot be
+        its experts.
+        """
         merged = _merge(operands)
         place = 1 if operands[1].weights else 0
         weights = operands[place].weights
-        if not weights:  # Attention scores are no weight's outputs, but dispatched tokens stay so.
+        if not weights:
+            # A matmul of two activations, as in attention, gives no weight's scores. It keeps the
+            # choices, since it may be the one-hot matmul that dispatches tokens to experts.
             return _Flow(choices=merged.choices, ancestors=merged.ancestors)
         is_dot = equation.primitive.name == "dot_general"
         num_outputs = _count_outputs(equation, place) if is_dot else None
@@ -153,47 +166,61 @@ class _Search:
     ) -> None:
         """Records that the selections in `gates` index, mask or scale the `targets`.
 
-        A weight with E outputs becomes a router once its selection has gated E experts.
+        A weight with E outputs becomes a router once its selection has gated E experts. For
+        example, ``experts[argmax(x @ w)]`` makes w [in, 8] a router if `experts` is [8, in, out].
+        `is_ragged` means that the operation is a ragged matmul.
         """
-        choices = _union(gate.choices for gate in gates if gate.is_gate)
-        for name in (choices & self._num_outputs.keys()) - self.routers:
-            experts = self._gated[name]
-            # Add the gated weights, except those from which the router's scores were computed.
-            experts |= _union(x.weights | x.scores for x in targets) - self._upstream[name]
-            num_experts = self._num_outputs[name]
+        choosers = _union(gate.choices for gate in gates if gate.is_gate)
+        possible_routers = (choosers & self._num_outputs.keys()) - self.routers
+        for router in possible_routers:
+            gated_weights = _union(target.weights | target.scores for target in targets)
+            # The weights from which the router's scores were computed are not its experts.
+            self._gated[router] |= gated_weights - self._upstream[router]
+            experts, num_experts = self._gated[router], self._num_outputs[router]
+
             # The experts may be one stack with a leading axis of size E, or E separate matrices.
             has_stack = any(num_experts in self._shapes[expert][:-2] for expert in experts)
-            has_all_experts = has_stack or len(experts) >= num_experts > 1
+            has_separate_matrices = num_experts > 1 and len(experts) >= num_experts
+            has_all_experts = has_stack or has_separate_matrices
             if self._edition.recognizes_joined_experts:
-                has_all_experts |= any(self._joins_experts(expert, name) for expert in experts)
+                has_all_experts |= any(self._joins_experts(expert, router) for expert in experts)
             # Under expert parallelism, a ragged matmul sees only some of the experts.
             if has_all_experts or (is_ragged and experts):
-                self.routers.add(name)
+                self.routers.add(router)
 
     def _record_splits(self, equation: JaxprEqn, flow: _Flow) -> None:
-        """Records how a reshape or a slice divides a matrix or its outputs, or repeats a gate."""
+        """Records what a reshape or slice says about experts that lie side by side in one matrix.
+
+        Take 4 experts of width 16, in a matrix with 64 columns. A slice from 64 to 16 columns, or a
+        reshape from [64] to [4, 16], suggests 4 parts. Or the model leaves the matrix whole, and
+        flattens a repeated gate from [4, 16] to [64]. `flow` is that of the equation's operand.
+        """
         before, after = _shape(equation.invars[0]), _shape(equation.outvars[0])
         if not all(isinstance(size, int) and size for size in (*before, *after)):
-            return
-        # `part_counts` are the possible numbers of equal parts: for a slice, how often it fits into
-        # an axis.
-        if equation.primitive.name != "reshape":
+            return  # symbolic or empty
+        new_sizes = {*after} - {*before}
+        if equation.primitive.name != "reshape":  # a slice: how often does it fit into each axis?
             pairs = zip(before, after, strict=True)
             part_counts = {whole // part for whole, part in pairs if whole % part == 0}
-        elif len(after) > len(before):  # from [experts * width] to [experts, width]
-            part_counts = {*after} - {*before}
-        else:
-            # A gate that was repeated for each expert's width is flattened to [experts * width].
-            for name in flow.choices if flow.is_gate else ():
-                self._gate_sizes[name] |= {*after} - {*before}
+        elif len(after) > len(before):  # an axis is split, and any new size may count the experts
+            part_counts = new_sizes
+        else:  # axes are merged
+            if flow.is_gate:
+                for router in flow.choices:
+                    self._gate_sizes[router] |= new_sizes
             return
         for name in flow.weights | flow.scores:
             self._num_parts[name] |= part_counts - {1}
 
     def _joins_experts(self, name: str, router: str) -> bool:
-        """Tells whether a matrix holds as many experts as a router has outputs, side by side."""
-        is_divided = self._num_outputs[router] in self._num_parts[name]
-        return is_divided or not self._gate_sizes[router].isdisjoint(self._shapes[name])
+        """Whether the matrix `name` holds all experts of a router side by side, as [in, E * width].
+
+        The evidence is that the model divides the matrix or its outputs into E parts, or that it
+        repeats the router's gate to the length of one of the matrix's axes.
+        """
+        num_experts = self._num_outputs[router]
+        is_divided = num_experts in self._num_parts[name]
+        return is_divided or any(size in self._gate_sizes[router] for size in self._shapes[name])
 
 
 def _count_outputs(equation: JaxprEqn, place: int) -> int:
@@ -204,10 +231,12 @@ def _count_outputs(equation: JaxprEqn, place: int) -> int:
 
 
 def _only_transforms_weights(equation: JaxprEqn, operands: Sequence[_Flow]) -> bool:
-    """Tells whether an equation makes a matrix of weights and scalars, as a cast or slice does."""
-    pairs = zip(operands, equation.invars, strict=True)
-    has_activations = any(_shape(variable) and not flow.weights for flow, variable in pairs)
-    return not has_activations and all(_is_matrix(_shape(x)) for x in equation.outvars)
+    """Whether an equation computes matrices from weights and scalars alone, as ``2 * w.T`` does."""
+    for flow, variable in zip(operands, equation.invars, strict=True):
+        is_scalar = _shape(variable) == ()
+        if not is_scalar and not flow.weights:
+            return False
+    return all(_is_matrix(_shape(result)) for result in equation.outvars)
 
 
 def _merge(flows: Sequence[_Flow]) -> _Flow:
@@ -229,4 +258,5 @@ def _shape(variable: Any) -> tuple[int, ...]:
 
 
 def _is_matrix(shape: Sequence[int]) -> bool:
-    return sum(size != 1 for size in shape) > 1
+    """Whether a shape has at least two axes whose size is not 1."""
+    return len([size for size in shape if size != 1]) >= 2

@@ -33,9 +33,11 @@ from .views import View
 
 
 def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -> Stored:
-    """Calls ``function(parameter, *others)``, and shards the quantized result like `parameter`.
+    """Quantizes by ``function(parameter, *others)``, and shards the result like `parameter`.
 
-    An axis of the result stays replicated if its mesh axes do not divide its size.
+    If the weight's outputs are sharded over a mesh axis, so are the outputs of its codes and
+    scales. An axis stays replicated if its mesh axes do not divide its size. Without explicit
+    sharding, this is a plain call.
     """
     sharding = jax.typeof(parameter).sharding
     if not sharding.mesh.explicit_axes:
@@ -73,15 +75,29 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
 def _find_mesh_axes(
     shape: tuple[int, ...], spec: PartitionSpec, layout: Layout
 ) -> list[tuple[Any, ...]]:
-    """Returns the mesh axes of a parameter for each axis of its matrices ``[..., in, out]``."""
-    # The layout may split an axis of the parameter; the outermost part takes its sharding.
-    by_outer_size = {math.prod(shape[:n]): names for n, names in enumerate(spec) if shape[n] > 1}
-    by_layout_axis = [
-        by_outer_size.get(math.prod(layout.shape[:n])) if size > 1 else None
-        for n, size in enumerate(layout.shape)
-    ]
-    roles = *((axis,) for axis in layout.axes.stack), layout.axes.inputs, layout.axes.outputs
-    return [tuple(jax.tree.leaves([by_layout_axis[axis] for axis in role])) for role in roles]
+    """Returns the mesh axes that shard each axis of a parameter's matrices ``[..., in, out]``.
+
+    `shape` and `spec` are the parameter's. For a table [vocabulary, width] with the spec
+    ``("model", None)``, which is stored as [width, vocabulary], the result is ``[(), ("model",)]``.
+    """
+    # The layout may split an axis of the parameter, and the outermost part takes its sharding.
+    # That part is recognized by having the same product of sizes before it.
+    names_by_outer_size = {}
+    for axis, names in enumerate(spec):
+        if shape[axis] > 1:
+            names_by_outer_size[math.prod(shape[:axis])] = names
+
+    def mesh_axes_of(layout_axes: tuple[int, ...]) -> tuple[Any, ...]:
+        entries = [
+            names_by_outer_size.get(math.prod(layout.shape[:axis]))
+            for axis in layout_axes
+            if layout.shape[axis] > 1
+        ]
+        return tuple(jax.tree.leaves(entries))  # an entry is None, a name or a tuple of names
+
+    # Each stack axis stays an axis of its own. The input axes are merged, and so are the outputs.
+    stack = [mesh_axes_of((axis,)) for axis in layout.axes.stack]
+    return [*stack, mesh_axes_of(layout.axes.inputs), mesh_axes_of(layout.axes.outputs)]
 
 
 def is_stack(stored: Stored) -> bool:
@@ -128,14 +144,18 @@ def gather_last_axis(x: jax.Array) -> jax.Array:
 def like_result(
     function: Callable[..., jax.Array], like: Any, view: View, *others: Any
 ) -> jax.Array:
-    """Calls ``function(view, *others)``, and shards the result like the abstract value `like`."""
+    """Calls ``function(view, *others)``, and shards the result like the abstract value `like`.
+
+    If an array in `others` is explicitly sharded, the function runs with the mesh axes made
+    automatic, so that it may reshape freely. Otherwise this is a plain call.
+    """
     meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(others))
     mesh = next((mesh for mesh in meshes if mesh.explicit_axes), None)
     if mesh is None:
         return function(view, *others)
     if (current := jax.sharding.get_abstract_mesh()).are_all_axes_auto:
-        # The function has made the axes automatic here, as indexing does; move the arrays to that
-        # mesh.
+        # The model has made the axes automatic already, as JAX's indexing does. The arrays are
+        # still on the explicit mesh, and must move to the current one.
         replicated = NamedSharding(current, PartitionSpec())
         return function(view, *jax.sharding.reshard(others, replicated))
 

@@ -135,7 +135,10 @@ def is_fused(quantizer: Quantizer | None) -> bool:
 
 
 def count_stepped_bits(quantizer: Quantizer | None) -> int:
-    """Returns `Inputs.stepped_bits` of calls.h: a `Stepped` quantizer's bit width, else 0."""
+    """Returns the bit width of a `Stepped` input quantizer, or 0 for any other.
+
+    The native matmul kernel receives this number as `Inputs.stepped_bits`; see calls.h.
+    """
     return quantizer.bits if isinstance(quantizer, Stepped) else 0
 
 
@@ -163,7 +166,11 @@ def rotate(x: jax.Array, size: int) -> jax.Array:
 
 
 def rotate_as_kernel(x: jax.Array, smoothing: jax.Array, size: int) -> jax.Array:
-    """Computes (x * s) H with the additions of the native kernel, in its order; see rows.h."""
+    """Smooths and rotates inputs ``[..., rows, in]``, (x * s) H, exactly as the native kernel does.
+
+    A matmul with H would add in another order than the kernel in rows.h, and so differ in the last
+    bit. `smoothing` is s, ``[..., in]``, and `size` the block size of H.
+    """
     # The barrier keeps the compiler from fusing the product into the first sum.
     x = jax.lax.optimization_barrier(x.astype(smoothing.dtype) * smoothing[..., None, :])
     # The fast Hadamard transform: each stage adds and subtracts elements 2^stage apart.
@@ -213,14 +220,15 @@ def find_unused_inputs(smoothing: jax.Array) -> jax.Array:
 def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
     """Sets the scale to NaN for each output whose `floats` ``[..., rows, out]`` are not finite.
 
-    Integers cannot hold NaN, and a CPU's maximum, from which a scale comes, may skip it.
+    `codes` were quantized from `floats`. Integers cannot hold NaN, and the maximum from which a
+    scale comes may skip it on a CPU. Without this, a diverged weight would give finite outputs.
     """
     is_finite = jnp.isfinite(floats).all(-2, keepdims=True)
     # A scale that several outputs or matrices share is NaN if any of them is not finite.
-    shape = (1,) * (is_finite.ndim - codes.scale.ndim) + codes.scale.shape
-    shared = tuple(axis for axis, size in enumerate(shape) if size == 1)
-    is_finite = is_finite.all(shared, keepdims=True)
-    scale = jnp.where(is_finite, codes.scale.reshape(shape), jnp.nan)
+    full_rank_shape = (1,) * (is_finite.ndim - codes.scale.ndim) + codes.scale.shape
+    shared_axes = tuple(axis for axis, size in enumerate(full_rank_shape) if size == 1)
+    is_finite = is_finite.all(shared_axes, keepdims=True)
+    scale = jnp.where(is_finite, codes.scale.reshape(full_rank_shape), jnp.nan)
     return codes.replace(codes.codes, scale.reshape(codes.scale.shape))
 
 
@@ -239,12 +247,14 @@ def widen(x: jax.Array, rows: np.ndarray, inputs: int) -> jax.Array:
     """Scatters inputs ``[..., len(rows)]`` into zeros ``[..., inputs]``.
 
     `rows` are the indices of the weight's rows that a matmul uses. With zeros for the others, it
-    can multiply the full matrix.
+    can multiply the full matrix: for rows [1, 2] of four, [a, b] becomes [0, a, b, 0].
     """
     if np.array_equal(rows, np.arange(inputs)):
         return x
-    if np.array_equal(rows, rows[0] + np.arange(len(rows))):
-        return jnp.pad(x, [(0, 0)] * (x.ndim - 1) + [(rows[0], inputs - 1 - rows[-1])])
+    is_contiguous = np.array_equal(rows, rows[0] + np.arange(len(rows)))
+    if is_contiguous:  # padding is cheaper than a scatter
+        zeros_before, zeros_after = rows[0], inputs - 1 - rows[-1]
+        return jnp.pad(x, [(0, 0)] * (x.ndim - 1) + [(zeros_before, zeros_after)])
     return jnp.zeros((*x.shape[:-1], inputs), x.dtype).at[..., rows].set(x, unique_indices=True)
 
 
@@ -256,20 +266,28 @@ def multiply(
     name: str,
     dtype: Any,
 ) -> jax.Array:
-    """Multiplies inputs by a submatrix of a quantized weight; `name` labels it for the audit.
+    """Computes ``x @ weight[matrices][..., rows, :][..., columns]`` from the quantized weight.
 
-    `x` is ``[rows, in]``, or ``[number, rows, in]`` for as many matrices. `places` are the indices
-    of the matrices, ``[]`` or ``[number]``, and of their rows and columns. `dtype` is the one in
-    which the float model multiplies.
+    Args:
+        stored: the quantized weight.
+        x: ``[tokens, in]`` for one matrix, or ``[number, tokens, in]`` for that many.
+        places: the indices of the matrices, ``[]`` or ``[number]``, and of their rows and columns.
+        rounding: the quantizer of `x`, or None to leave it in float, and its clipping thresholds.
+        name: the weight's path, which labels the matmul for `audit`.
+        dtype: the dtype in which the float model multiplies.
     """
-    (matrices, rows, columns), (quantizer, clips) = places, rounding
-    # The matmul runs on all stored rows: the inputs are zero for those that this use leaves out.
+    matrices, rows, columns = places
+    quantizer, clips = rounding
+    # Packed codes can be sliced only to whole blocks of columns; the exact ones are selected last.
     matrix, columns = _narrow(_choose(stored, matrices), columns)
+    # The rotation mixes the rows, so all are multiplied, with zero inputs for those not wanted.
     x = widen(x, rows, stored.codes.shape[-2])
-    # `Quantized(x, x, bits)` only tells the label the inputs' bit width.
-    with mark(name, stored.codes, x if quantizer is None else Quantized(x, x, quantizer.bits)):
+    # `mark` reads only the bit width of this `Quantized`.
+    inputs_for_label = x if quantizer is None else Quantized(x, x, quantizer.bits)
+    with mark(name, stored.codes, inputs_for_label):
         y = _multiply(matrix, x, clips, quantizer, stored.rotation, dtype)
-    return y if np.array_equal(columns, np.arange(y.shape[-1])) else y[..., columns]
+    has_all_columns = np.array_equal(columns, np.arange(y.shape[-1]))
+    return y if has_all_columns else y[..., columns]
 
 
 def fake_quantize_inputs(
@@ -282,21 +300,22 @@ def fake_quantize_inputs(
     """Returns `x` with the quantization error that `multiply` would give it, as floats.
 
     The inputs are rotated, quantized and rotated back, so they can multiply a dequantized weight.
+    `places` are the indices of the stored matrices, rows and columns that `x` is to multiply.
     """
-    (matrices, rows, _), (quantizer, clips) = places, rounding
+    matrices, rows, _ = places
+    quantizer, clips = rounding
     smoothing, rotation = _choose(stored, matrices).smoothing, stored.rotation
     padded = widen(x, rows, stored.codes.shape[-2])
     rotated = smooth_and_rotate(padded, smoothing, rotation, dtype)
-    if quantizer.blocks == CHANNEL:  # A channel is a row, as in `round_rows`.
+    if quantizer.blocks == CHANNEL:  # one scale per token; quantizers want those on the last axis
         quantized = quantizer.apply(clips, rotated.mT).mT
     else:
         quantized = quantizer.apply(clips, rotated)
     if smoothing is not None:
-        # Undo the rotation and the smoothing; H H is `rotation` times the identity. Inputs whose
-        # weights were all zero keep their exact values.
+        # Undo the rotation and the smoothing; H H is `rotation` times the identity.
         quantized = rotate(quantized, rotation) / (rotation * smoothing[..., None, :])
-        # Their tiny factors would blow up the quantization errors, and so the gradients of their
-        # weights.
+        # Inputs whose weights were all zero keep their exact values. Dividing by their tiny
+        # smoothing factors would blow up their errors, and so the gradients of their weights.
         quantized = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, quantized)
     if not np.array_equal(rows, np.arange(quantized.shape[-1])):
         quantized = quantized[..., rows]
@@ -305,41 +324,47 @@ def fake_quantize_inputs(
 
 
 def read(view: View, stored: Stored, name: str, *, for_gradients: bool = False) -> jax.Array:
-    """Dequantizes a view; a lookup unpacks only its rows.
+    """Returns the dequantized elements of a view of a weight; a lookup unpacks only what it needs.
 
-    Values that only multiply gradients are taken from `Stored.numbers`, which need no unpacking.
+    Elements that a gather took out of bounds get its fill value. `name` labels the read for
+    `audit`. With `for_gradients`, only a backward pass needs the values, so they may come from
+    `Stored.numbers`, which need no unpacking.
     """
     return fill(_read_elements(view, stored, name, for_gradients), view)
 
 
 def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -> jax.Array:
-    """Dequantizes the elements of a view; `read` then fills those that are out of bounds.
+    """Dequantizes the elements of a view, without the fill values of out-of-bounds gathers.
 
-    A view of whole columns, such as an embedding lookup, dequantizes only these columns. Any other
-    view dequantizes the full weight, and indexes it.
+    An embedding table is stored as [width, vocabulary], so ``table[tokens]`` selects whole columns,
+    and only these are dequantized. A view that is not made of columns dequantizes the full weight,
+    and indexes it. With `for_gradients`, columns come from `Stored.numbers` if there are any.
     """
     assert stored.layout is not None
-    # `locate` gives three views: the matrix, row and column index of each element. `elements`
-    # evaluates such a view along some axes, and `moving_axes` are those along which it varies.
-    axes, indices = range(len(view.shape)), stored.layout.locate(view)
-    if indices is None or not _takes_whole_columns(*indices):
+    axes = range(len(view.shape))
+    # Three views of indices: the stored matrix, row and column of each element.
+    located = stored.layout.locate(view)
+    if located is None or not _takes_whole_columns(*located):
         with mark(name, stored.codes, None):
-            return stored.layout.restore(all_numbers(stored)).ravel()[elements(view, axes)]
-    matrix_index, row_index, column_index = indices
-    row_axes = sorted(moving_axes(row_index))  # the view's axes that run along a column
-    other_axes = [axis for axis in axes if axis not in row_axes]
-    matrices, column_numbers = (
-        elements(matrix_index, other_axes),
-        elements(column_index, other_axes),
-    )
+            flat_parameter = stored.layout.restore(all_numbers(stored)).ravel()
+            return flat_parameter[elements(view, axes)]
+
+    matrix_index, row_index, column_index = located
+    # In the lookup, `row_axes` is the embedding's axis, and `column_axes` are those of the tokens.
+    row_axes = sorted(moving_axes(row_index))
+    column_axes = [axis for axis in axes if axis not in row_axes]
+    # `elements` evaluates a view of indices along the given axes.
+    matrices = elements(matrix_index, column_axes)
+    columns = elements(column_index, column_axes)
     if for_gradients and stored.numbers is not None:
-        columns = _take(stored.numbers, matrices, column_numbers)
+        values = _take(stored.numbers, matrices, columns)  # [*column_axes, in]
     else:
-        columns = _restore_columns(stored, matrices, column_numbers, name)
+        values = _restore_columns(stored, matrices, columns, name)
+
     rows = elements(row_index, row_axes)
-    is_prefix = np.array_equal(rows, np.arange(np.size(rows)))  # all rows but those of padding
-    columns = columns[..., : len(rows)] if is_prefix else columns[..., rows]
-    return columns.transpose(np.argsort([*other_axes, *row_axes]))
+    is_prefix = np.array_equal(rows, np.arange(np.size(rows)))  # then a slice replaces the gather
+    values = values[..., : len(rows)] if is_prefix else values[..., rows]
+    return values.transpose(np.argsort([*column_axes, *row_axes]))  # to the view's order of axes
 
 
 def all_numbers(stored: Stored) -> jax.Array:
@@ -354,12 +379,23 @@ def all_numbers(stored: Stored) -> jax.Array:
 
 
 def _takes_whole_columns(matrices: View, rows: View, columns: View) -> bool:
-    """Whether a view takes the same rows of each column that it selects."""
-    return not rows.picks and not (moving_axes(matrices) | moving_axes(columns)) & moving_axes(rows)
+    """Whether a view takes the same static rows of each column that it selects, as a lookup does.
+
+    The arguments hold the stored matrix, row and column index of each of the view's elements.
+    """
+    if rows.picks:
+        return False
+    # No axis of the view may step through rows and through columns or matrices at once.
+    axes_selecting_columns = moving_axes(matrices) | moving_axes(columns)
+    return axes_selecting_columns.isdisjoint(moving_axes(rows))
 
 
 def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> jax.Array:
-    """Dequantizes selected columns ``[..., in]``, and undoes their smoothing and rotation."""
+    """Dequantizes some columns of a weight, and undoes their smoothing and rotation.
+
+    `matrices` and `indices` hold the matrix and column index of each. For a table whose columns are
+    embeddings, the tokens ``[batch, time]`` as `indices` give ``[batch, time, in]``.
+    """
     with mark(name, stored.codes, None):
         columns = _columns(stored, matrices, indices)
     if stored.smoothing is not None:
@@ -382,14 +418,19 @@ def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
 
 
 def _take(stack: jax.Array, matrices: Any, columns: Any) -> jax.Array:
-    """Returns ``stack[matrices, :, columns]``; by a transpose if that selects all in order."""
+    """Returns the columns ``stack[matrices, :, columns]`` of a stack ``[..., in, out]``.
+
+    The stack's leading axes count as one. The result is ``[*shape of the indices, in]``.
+    """
     stack = jnp.asarray(stack).reshape(-1, *stack.shape[-2:])
-    number, inputs, outputs = stack.shape
-    flat = matrices * outputs + columns
-    if not isinstance(flat, jax.Array) and np.array_equal(np.ravel(flat), range(number * outputs)):
-        # The gradient of a gather is slow. XLA cancels transpositions only of the same rank.
-        by_column = stack[0].T if number == 1 else stack.mT
-        return by_column.reshape(*np.shape(flat), inputs)
+    num_matrices, num_inputs, num_outputs = stack.shape
+    flat_columns = matrices * num_outputs + columns
+    is_static = not isinstance(flat_columns, jax.Array)
+    if is_static and np.array_equal(np.ravel(flat_columns), range(num_matrices * num_outputs)):
+        # All columns in order: transpose, since the gradient of a gather is slow. A single matrix
+        # drops its stack axis first, because XLA cancels only transposes of the same rank.
+        by_column = stack[0].T if num_matrices == 1 else stack.mT
+        return by_column.reshape(*np.shape(flat_columns), num_inputs)
     return stack[matrices, :, columns]
 
 
@@ -400,15 +441,21 @@ def _full_scale(codes: Quantized) -> jax.Array:
 
 
 def _choose(stored: Stored, matrices: Any) -> _Matrix:
-    """Selects matrices of a stacked weight by flat index, with their scales and smoothing."""
-    stack = stored.codes.shape[:-2]
-    is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, range(math.prod(stack)))
+    """Selects matrices of a stacked weight, with their scales, smoothing and `numbers`.
+
+    `matrices` index the flattened stack. Of codes [2, 3, in, out], the scalar 4 selects the matrix
+    at [1, 1], and a vector of n indices gives arrays with a leading axis of n.
+    """
+    stack_shape = stored.codes.shape[:-2]
+    is_single = jnp.ndim(matrices) == 0
+    all_in_order = range(math.prod(stack_shape))
+    is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, all_in_order)
 
     def select_matrices(array: jax.Array) -> jax.Array:
-        if not stack and not jnp.ndim(matrices):
+        if is_single and not stack_shape:
             return array
-        array = jnp.asarray(array).reshape(-1, *array.shape[len(stack) :])
-        return array if is_all else array[matrices]
+        flat_stack = jnp.asarray(array).reshape(-1, *array.shape[len(stack_shape) :])
+        return flat_stack if is_all else flat_stack[matrices]
 
     codes = stored.codes.codes
     if isinstance(codes, PackedCodes):
@@ -416,9 +463,8 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
         codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
     quantized = stored.codes.replace(codes, _full_scale(stored.codes))
     matrix = jax.tree.map(select_matrices, _Matrix(quantized, stored.smoothing, stored.numbers))
-    if isinstance(codes, PackedCodes) and stack and not jnp.ndim(matrices):
-        # For a single matrix, also pass the whole stack and the index: a kernel can read it in
-        # place.
+    if isinstance(codes, PackedCodes) and stack_shape and is_single:
+        # Given the whole stack and the index, a kernel can read the matrix without copying it.
         return matrix._replace(source=Source(codes.lines, codes.steps, matrices))
     return matrix
 
@@ -427,12 +473,13 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
     """Slices a matrix to the output range that covers `columns`, to skip unused outputs.
 
     Packed codes can only be sliced in whole blocks. Also returns `columns` as indices into the
-    slice.
+    slice: with blocks of 32, columns 40 to 49 give the outputs 32 to 63, and the indices 8 to 17.
     """
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
     # The outputs of one packed block: 16 at 8 bits, and 32 at 4 bits.
     block_width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
-    blocks = slice(int(columns.min()) // block_width, int(columns.max()) // block_width + 1)
+    first_block, last_block = int(columns.min()) // block_width, int(columns.max()) // block_width
+    blocks = slice(first_block, last_block + 1)
     output_range = slice(blocks.start * block_width, min(blocks.stop * block_width, outputs))
     if output_range == slice(0, outputs):
         return matrix, columns
@@ -454,24 +501,33 @@ def _multiply(
     rotation: int,
     dtype: Any,
 ) -> jax.Array:
-    """Smooths, rotates and quantizes the inputs, and multiplies them by one matrix or a stack."""
+    """Smooths, rotates and quantizes the inputs, and multiplies them by one matrix or a stack.
+
+    `x` is ``[rows, in]``, or ``[matrices, rows, in]`` for a stack. `quantizer` and `clips` are for
+    `x`, `rotation` is the block size of H, and `dtype` the one in which the float model multiplies.
+    """
     is_packed = isinstance(matrix.codes.codes, PackedCodes)
-    # `BY_ROW` (8 bits, one scale per row) takes any width; `Stepped` inputs need whole groups of
-    # 32.
-    has_groups = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
-    if is_packed and (quantizer is None or (is_fused(quantizer) and has_groups)):
-        # The native kernel prepares the inputs itself.
-        matmul, inputs = functools.partial(_deployed, quantizer, rotation, dtype), x
+    # The native kernel applies `BY_ROW` at any width, but `Stepped` only to whole groups of 32.
+    width_fits = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
+    if is_packed and (quantizer is None or (is_fused(quantizer) and width_fits)):
+        # `_deployed`, the packed matmul, smooths, rotates and quantizes the inputs itself.
+        inputs = x
+        matmul = functools.partial(_deployed, quantizer, rotation, dtype)
     else:
-        # Prepare the inputs here, and move the gradients' floats to the same rotated basis.
         inputs = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
-        inputs = inputs if quantizer is None else round_rows(quantizer, clips, inputs)
+        if quantizer is not None:
+            inputs = round_rows(quantizer, clips, inputs)
         if matrix.numbers is not None:
+            # The backward pass multiplies by `numbers`, which must match the rotated inputs.
             numbers = to_code_basis(matrix.numbers, matrix.smoothing, rotation)
             matrix = matrix._replace(numbers=numbers)
+        # The inputs are ready, so the matmul must not smooth, rotate or quantize them again.
         matrix = matrix._replace(smoothing=None)
-        multiply_codes = functools.partial(_deployed, None, 1) if is_packed else _unpacked
-        matmul = functools.partial(multiply_codes, dtype)
+        if is_packed:
+            no_quantizer, no_rotation = None, 1
+            matmul = functools.partial(_deployed, no_quantizer, no_rotation, dtype)
+        else:
+            matmul = functools.partial(_unpacked, dtype)
     if x.ndim == 2:
         return matmul(inputs, matrix)
     if isinstance(inputs, Quantized):
@@ -483,7 +539,12 @@ def _multiply(
 def smooth_and_rotate(
     x: jax.Array, smoothing: jax.Array | None, rotation: int, dtype: Any = None
 ) -> jax.Array:
-    """Computes (x * s) H for inputs ``[..., rows, in]`` of a model that multiplies in `dtype`."""
+    """Computes (x * s) H, which moves inputs ``[..., rows, in]`` to the basis of a weight's codes.
+
+    `smoothing` is s, ``[..., in]``, or None for a weight that is not rotated. `rotation` is the
+    block size of H. `dtype` is the one in which the model multiplies; if that has low precision
+    anyway, a faster matmul at the default precision may be used.
+    """
     if smoothing is None:
         return x
 
@@ -497,7 +558,7 @@ def smooth_and_rotate(
 
     fast = on_tensor_cores if rotation > 1 else in_full_precision
     transform = choose_by_dtype(dtype, precise=in_full_precision, fast=fast)
-    with mark("", x, x):  # no matmul with the weight
+    with mark("", x, x):  # The empty name keeps `audit` from counting it as the weight's matmul.
         return transform(x.astype(smoothing.dtype), smoothing)
 
 
@@ -522,6 +583,8 @@ def _deployed(
     """Smooths, rotates and quantizes inputs, and multiplies them by a packed matrix.
 
     A native kernel does all of this in one call where it can; `matmul_in_xla` is the XLA fallback.
+    `quantizer` is that of the inputs `x` ``[rows, in]``; None multiplies them as they are after the
+    rotation. `rotation` is the block size of H, and `dtype` the float model's matmul dtype.
     """
     weight = matrix.codes
     if quantizer is None:
@@ -534,9 +597,9 @@ def _deployed(
         x = x.astype(weight.scale.dtype)
         by_matmul = functools.partial(smooth_and_rotate, x, smoothing, rotation, dtype)
         if smoothing is not None and x.size and jax.typeof(x).sharding.mesh.size > 1:
-            # Several CPU devices must quantize as a single one does in the kernel. Rows of a
-            # quantized embedding often lie exactly between two codes, where the order of the
-            # additions decides.
+            # Several CPU devices use this fallback, and must get the same codes as one device gets
+            # in the kernel. Inputs from a quantized embedding often lie halfway between two codes,
+            # where the last bit decides, so the rotation must add in the kernel's order.
             as_kernel = functools.partial(rotate_as_kernel, x, smoothing, rotation)
             rotated = jax.lax.platform_dependent(cpu=as_kernel, default=by_matmul)
         else:
@@ -549,21 +612,29 @@ def _deployed(
         source = matrix.source
         # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
         branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
-    # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself, with these.
-    input_options = smoothing, rotation, count_stepped_bits(quantizer)
+    stepped_bits = count_stepped_bits(quantizer)
     fallback = Partial(matmul_in_xla, weight, smoothing)
-    return codes.project(x, scale, library.ROUNDED_INPUTS, fallback, *input_options, **branches)
+    # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself.
+    return codes.project(
+        x, scale, library.ROUNDED_INPUTS, fallback, smoothing, rotation, stepped_bits, **branches
+    )
 
 
 @_deployed.defjvp
 def _deployed_jvp(
     quantizer: Quantizer | None, rotation: int, dtype: Any, primals: Any, tangents: Any
 ) -> tuple[jax.Array, jax.Array]:
-    """Differentiates `_deployed` as the float matmul with the dequantized weight."""
-    # Straight-through estimator for every quantizer.
-    y, weight = _deployed(quantizer, rotation, dtype, *primals), primals[1].codes
-    # The gradient of a scale for each output needs no matmul of its own.
-    has_output_scales = primals[1].numbers is None and len(weight.scale) == 1
+    """Differentiates the packed matmul `_deployed` as a float matmul with the dequantized weight.
+
+    This is the straight-through estimator: quantizing the inputs counts as the identity. `primals`
+    are the inputs and the `_Matrix`, and `tangents` their tangents.
+    """
+    x, matrix = primals
+    _, matrix_tangent = tangents
+    y = _deployed(quantizer, rotation, dtype, x, matrix)
+    weight = matrix.codes
+    # Scales [1, out] multiply whole outputs, so their derivative needs no matmul; see below.
+    has_output_scales = matrix.numbers is None and len(weight.scale) == 1
     matmul = in_model_dtype(jnp.matmul, dtype)
 
     def float_matmul(x: Tensor, matrix: _Matrix) -> jax.Array:
@@ -576,8 +647,8 @@ def _deployed_jvp(
             return matmul(rotated, weight.codes.astype(y.dtype)) * weight.scale
         return matmul(rotated, dequantize(matrix.codes)).astype(y.dtype)
 
-    tangent = jax.jvp(float_matmul, primals, tangents)[1]
+    _, tangent = jax.jvp(float_matmul, primals, tangents)
     if has_output_scales:
         # `float_matmul` held the weight constant. y is proportional to the scale s: dy = y ds / s.
-        tangent += y * (tangents[1].codes.scale / weight.scale)
+        tangent += y * (matrix_tangent.codes.scale / weight.scale)
     return y, tangent

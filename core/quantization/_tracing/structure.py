@@ -28,10 +28,14 @@ from .trainable import Recipe
 
 
 def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection[str]) -> set[str]:
-    """Warns of weights that lose their zeros to the rotation, or that shards scaled differently.
+    """Warns of weights that quantization harms in two particular ways; returns their names.
 
-    `joined` names the full weights that were trained in shards of their outputs. Returns the names
-    of the weights that it warned of.
+    The rotation turns a weight's exact zeros into noise. And where training rescaled the inputs of
+    each shard separately, the full weight gets other factors, and so other quantized values.
+
+    Args:
+        weights: the float values and the recipe of each weight, by name.
+        joined: the names of the full weights that were trained in shards of their outputs.
     """
     with_zeros, uneven = [], []
     for name, (value, recipe) in weights.items():
@@ -63,11 +67,12 @@ def warn_of_losses(weights: Mapping[str, tuple[Any, Recipe]], joined: Collection
 def _has_pattern_of_zeros(matrices: np.ndarray) -> bool:
     """Whether the nonzero columns of matrices ``[..., in, out]`` contain many exact zeros."""
     nonzeros = np.count_nonzero(matrices, axis=-2)  # of each output
-    # An output of zeros stays one, and one with a single weight is initialized as an identity.
-    nonzeros = nonzeros[nonzeros > 0]
+    nonzeros = nonzeros[nonzeros > 0]  # An all-zero column stays zero under the rotation.
+    # At most one weight per output is an identity initializer, whose zeros training fills anyway.
     if not nonzeros.size or nonzeros.max() == 1:
         return False
-    return bool(1 - nonzeros.mean() / matrices.shape[-2] >= constants.MIN_SHARE_OF_ZEROS)
+    share_of_zeros = 1 - nonzeros.mean() / matrices.shape[-2]
+    return bool(share_of_zeros >= constants.MIN_SHARE_OF_ZEROS)
 
 
 def _has_uneven_inputs(matrices: np.ndarray) -> bool:

@@ -56,7 +56,7 @@ class Survey:
     adapter_search: AdapterSearch = dataclasses.field(default_factory=AdapterSearch)
     factors: set[str] = dataclasses.field(default_factory=set)  # of the LoRA adapters to merge
     routers: set[str] = dataclasses.field(default_factory=set)  # see `find_routers`
-    # By the id of the rows, which are kept so that no other array gets it.
+    # The table's name and the rows, by the id of the rows.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
     # The same for concatenations, with the names of their matrices.
     _joined: dict[int, tuple[set[str], Any]] = dataclasses.field(default_factory=dict)
@@ -77,49 +77,75 @@ class Survey:
             self.uses.setdefault(name, [])
 
     def add_rows(self, rows: Any, table: str) -> None:
-        """Records that an array was looked up in a table."""
+        """Records that the array `rows` was looked up in the embedding table of that name."""
+        # Holding the array keeps Python from reusing its id.
         self._tables[id(rows)] = table, rows
 
     def find_table(self, array: Any) -> str | None:
         """Returns the table in which an array was looked up, if any."""
-        return self._tables.get(id(array), (None,))[0]
+        table, _ = self._tables.get(id(array), (None, None))
+        return table
 
     def add_equation(
         self, equation: Any, weights: Sequence[str], operands: Sequence[Any], results: Sequence[Any]
     ) -> None:
-        """Records whether an equation compares, freezes, concatenates or gathers parameters.
+        """Records what one evaluated equation reveals about the parameters among its operands.
 
-        `weights` names the parameters among its operands. Rows looked up in a table count for that
-        table.
+        `weights` are the names of these parameters. The records later explain why a parameter
+        stays in float, and show which parameters are shards or LoRA factors.
         """
         self.adapter_search.add_equation(equation, operands, results)
         primitive = equation.primitive.name
         if primitive == "optimization_barrier":
             self.behind_barrier.update(weights)
+        self._track_concatenations(primitive, operands, results)
+        if weights and primitive == "all_gather":
+            self.gathers.append(Gather(weights[0], operands[0].view, equation.params))
+        self._add_buffer_evidence(equation, weights, operands, results)
+
+    def _track_concatenations(
+        self, primitive: str, operands: Sequence[Any], results: Sequence[Any]
+    ) -> None:
+        """Updates `concatenated`, the matrices whose matmuls a concatenation or padding may hide.
+
+        The concatenated array is followed through reshapes and slices. If it is then added to
+        something, as position embeddings are, it was no weight matrix, and its parts are removed.
+        """
         if primitive in _CONCATENATIONS:
-            # Not a prompt or a class token, which is first repeated for each example.
             matrices = [x for x in operands if isinstance(x, WeightView) and is_matrix(x)]
-            names = {x.name for x in matrices if not x.view.repeats}
+            # Not a prompt or a class token, which is first repeated for each example.
+            names = {matrix.name for matrix in matrices if not matrix.view.repeats}
             self.concatenated |= names
             self._joined[id(results[0])] = names, results[0]
         elif operands and id(operands[0]) in self._joined and primitive in REARRANGING:
-            # A rearranged concatenation still stands for the same matrices.
-            self._joined |= {id(x): (self._joined[id(operands[0])][0], x) for x in results}
-        elif primitive == "add":  # as position embeddings are, which rightly stay in float
+            names, _ = self._joined[id(operands[0])]
+            for result in results:
+                self._joined[id(result)] = names, result
+        elif primitive == "add":
             for operand in operands:
-                self.concatenated -= self._joined.get(id(operand), (set(),))[0]
-        if weights and primitive == "all_gather":
-            self.gathers.append(Gather(weights[0], operands[0].view, equation.params))
+                if id(operand) in self._joined:
+                    names, _ = self._joined[id(operand)]
+                    self.concatenated -= names
+
+    def _add_buffer_evidence(
+        self, equation: Any, weights: Sequence[str], operands: Sequence[Any], results: Sequence[Any]
+    ) -> None:
+        """Records the parameters that an equation compares or freezes, which suggests a buffer.
+
+        `weights` names the parameters among its operands. Rows that were looked up in a table count
+        for that table: ``table[ids] > 0`` marks it as compared.
+        """
+        primitive = equation.primitive.name
         tables = [table for table in map(self.find_table, operands) if table is not None]
         # A cast to a boolean or an integer type is evidence of a mask, as a comparison is.
-        is_condition = primitive == "convert_element_type" and (
-            equation.params["new_dtype"].kind in "biu"
+        is_cast_to_mask = primitive == "convert_element_type" and (
+            equation.params["new_dtype"].kind in "biu"  # boolean, signed or unsigned
         )
-        if primitive in _COMPARISONS or is_condition:
+        if primitive in _COMPARISONS or is_cast_to_mask:
             self.compared.update(weights, tables)
             return
         if primitive == "stop_gradient":
             self.frozen.update(weights, tables)
-        if primitive in REARRANGING and tables:
+        if primitive in REARRANGING and tables:  # The results still hold the table's values.
             for result in results:
                 self.add_rows(result, tables[0])

@@ -46,7 +46,10 @@ class Shard(NamedTuple):
     mesh_sizes: Shape  # of the axes over which the call was mapped
 
     def is_part_of(self, whole: Shape) -> bool:
-        """Whether sharding over some of the mesh axes could split the shape `whole` into this."""
+        """Whether sharding over some of the mesh axes could split the shape `whole` into this.
+
+        On a mesh of sizes (2, 4), a shard [8, 16] may be part of [8, 64] or [16, 64], not [8, 48].
+        """
         if len(whole) != len(self.shape) or whole == self.shape or 0 in self.shape:
             return False
         if any(size % part for size, part in zip(whole, self.shape, strict=True)):
@@ -72,12 +75,18 @@ class Shard(NamedTuple):
         return has_own_scales and len(inputs) == 1
 
     def _list_whole_sizes(self) -> set[int]:
-        """Returns the possible sizes of the full weight, one for each subset of the mesh axes."""
-        choices = itertools.product(*((1, size) for size in self.mesh_sizes))
-        return {math.prod(self.shape) * math.prod(sizes) for sizes in choices}
+        """Returns the numbers of elements that the full weight may have, given this shard."""
+        # Each mesh axis splits the weight or replicates it: sizes (2, 4) give 1, 2, 4 or 8 shards.
+        factors_by_mesh_axis = [(1, size) for size in self.mesh_sizes]
+        shard_counts = map(math.prod, itertools.product(*factors_by_mesh_axis))
+        return {math.prod(self.shape) * count for count in shard_counts}
 
     def join(self, whole: Shape) -> Recipe | str | None:
-        """Returns the decision that quantizes the full weight exactly as its shards, or None."""
+        """Returns how to quantize the full weight, of shape `whole`, exactly as its shards were.
+
+        That is the shard's recipe with a larger layout, or its reason to stay in float. None means
+        that no layout gives the same quantized values.
+        """
         if isinstance(self.decision, str):
             return self.decision
         # Grow the shard's layout to the full shape, one sharded axis at a time.
@@ -85,9 +94,12 @@ class Shard(NamedTuple):
         for axis, size in enumerate(whole):
             if size == shape[axis]:
                 continue
-            if (layout := _widen(recipe, shape, axis, size // shape[axis])) is None:
+            num_shards = size // shape[axis]
+            layout = _widen(recipe, shape, axis, num_shards)
+            if layout is None:
                 return None
-            recipe, shape[axis] = dataclasses.replace(recipe, layout=layout), size
+            recipe = dataclasses.replace(recipe, layout=layout)
+            shape[axis] = size
         return recipe
 
 
@@ -100,35 +112,52 @@ def find_mesh_sizes() -> Shape:
 def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout | None:
     """Returns the layout of `shards` shards of shape `shape`, concatenated along `axis`.
 
-    An axis whose slices are quantized independently just grows. Otherwise the shards form a new
-    stack axis. Returns None if neither reproduces the shards' quantized values.
+    An axis whose slices are quantized independently just grows: with a scale for each output, four
+    shards [8, 16] along axis 1 give one matrix [8, 64]. Otherwise each shard stays a matrix of its
+    own: along axis 0, the inputs, they give the stack [4, 8, 16]. Returns None if neither
+    reproduces the quantized values that `recipe` gave the shards.
     """
     layout, parts = recipe.layout, recipe.quantizer.independent_parts
-    # The layout splits the parameter's axes further; `layout_axis` is where this one begins.
-    starts = [math.prod(layout.shape[:layout_axis]) for layout_axis in range(len(layout.shape) + 1)]
-    if math.prod(shape[:axis]) not in starts or parts not in ("matrix", "channel", "group"):
+    if parts not in ("matrix", "channel", "group"):  # a scale may span several shards
         return None
-    layout_axis = starts.index(math.prod(shape[:axis]))
+    # The layout may split the parameter's axes further. `axis` begins at the layout's axis that has
+    # the same product of sizes before it.
+    outer_size = math.prod(shape[:axis])
+    layout_outer_sizes = [math.prod(layout.shape[:n]) for n in range(len(layout.shape) + 1)]
+    if outer_size not in layout_outer_sizes:
+        return None
+    layout_axis = layout_outer_sizes.index(outer_size)
     before, after = layout.shape[:layout_axis], layout.shape[layout_axis:]
 
-    # An axis of which a device has one element, such as one head, shows no role (stack, input or
-    # output) in its matmuls.
-    shares_scales = parts == "matrix" or _may_rescale_differently(recipe)
-    independent_axes = (*layout.axes.stack, *(() if shares_scales else layout.axes.outputs))
+    outputs_share_scales = parts == "matrix" or _may_rescale_differently(recipe)
+    independent_axes = layout.axes.stack
+    if not outputs_share_scales:
+        independent_axes += layout.axes.outputs
+    # If a shard has a single slice, such as one head, its matmuls do not show whether the axis is
+    # an input or an output. It then cannot be taken as independent.
     if shape[axis] > 1 and layout_axis in independent_axes:
         return Layout((*before, shards * after[0], *after[1:]), layout.axes)
 
-    # Each shard stays a matrix of its own. Learned clips fit these only if they come in order.
-    is_in_order = layout_axis == 0 and not layout.axes.stack
-    if recipe.convolution or (_learns_clips(recipe) and not is_in_order):
+    # The shards form a new stack axis. Learned clips, one set per shard, line up with its matrices
+    # only if it is the first and only stack axis.
+    clips_line_up = layout_axis == 0 and not layout.axes.stack
+    if recipe.convolution or (_learns_clips(recipe) and not clips_line_up):
         return None
-    # The new axis at `layout_axis` shifts the later ones by one.
-    stack, inputs, outputs = (tuple(n + (n >= layout_axis) for n in role) for role in layout.axes)
+
+    def renumber(axes: tuple[int, ...]) -> tuple[int, ...]:
+        """Makes room for the new axis at `layout_axis`."""
+        return tuple(n + 1 if n >= layout_axis else n for n in axes)
+
+    stack, inputs, outputs = map(renumber, layout.axes)
     return Layout((*before, shards, *after), Axes((*stack, layout_axis), inputs, outputs))
 
 
 def _may_rescale_differently(recipe: Recipe) -> bool:
-    """Tells whether a shard has so few outputs that it may rescale its inputs unlike the others."""
+    """Whether shards of a weight's outputs may have rescaled their inputs by different factors.
+
+    Balancing rescales an input whose weights are all tiny. In a shard with very few outputs, that
+    can happen by chance, so the shards cannot be quantized as one matrix.
+    """
     is_narrow = recipe.layout.matrices[-1] < MIN_WIDE_OUTPUTS
     return is_narrow and recipe.balances_inputs and recipe.edition.balances_all_inputs
 

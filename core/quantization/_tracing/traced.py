@@ -128,42 +128,14 @@ class Traced:
         """
         self._plan = plan = plan or Plan()
         self._edition = plan.edition
-        # Set the static leaves aside; `_complete_params` puts them back.
-        params, self._complete_params = split_static(params, is_weight)
-        arguments = inputs, dict(keywords)
-        self._effects = effects = Effects(arguments)
-        self._input_ids = {*map(id, jax.tree.leaves(arguments))}
-        # The function closes over those arrays that are tracers already.
-        self._inputs = [
-            x for x in jax.tree.leaves(arguments) if is_array(x) and not isinstance(x, Tracer)
-        ]
-
-        def call_with_arrays(params: Any, *arrays: Any) -> Any:
-            """Calls the function on traced inputs; returns the tracers it returned or stored."""
-            traced = dict(zip(map(id, self._inputs), arrays, strict=True))
-            inputs, keywords = effects.replace_leaves(arguments, lambda x: traced.get(id(x), x))
-            return effects.capture(
-                lambda: function(self._complete_params(params), *inputs, **keywords)
-            )
-
-        leaves, self._tree = jax.tree.flatten(params, is_weight)
-        leaves = [*map(as_stored, leaves)]
-        try:
-            with jax.check_tracer_leaks(False):  # `effects` keeps them until they have values
-                # The program's outputs are all tracers that the function returns or stores.
-                self._program = Program.of(
-                    call_with_arrays, self._tree.unflatten(leaves), self._inputs
-                )
-        finally:
-            effects.undo()
-        self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
+        self._trace_call(function, params, (inputs, dict(keywords)))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
-        # Raises if a packed weight has a merged LoRA adapter that this call does not apply as
-        # trained.
+        # Raises if a packed weight has a merged LoRA adapter that the call does not use as trained.
         lora_packed.check_call(self._program.jaxpr, self._program.names, self._leaves)
-        # The weights that the policy selects, except those that are quantized already.
-        selected = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
-        selected = {name: quantizer for name, quantizer in selected.items() if name not in stored}
+
+        # Find the float parameters that the policy selects, and whose shapes suit their quantizers.
+        quantizers = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
+        selected = {name: quantizer for name, quantizer in quantizers.items() if name not in stored}
         if gathers_shards and plan.edition.follows_all_gather:
             self._find_shards([*selected])
         specs = self._program.specs
@@ -177,28 +149,14 @@ class Traced:
             name for name in selected if recipes.may_round(selected[name], self.types[name])
         ]
         self._watched = [*stored, *eligible]
-        # While some weight is undecided, a jaxpr that seems to have a LoRA adapter turns merging
-        # on.
-        is_deciding = any(plan.find(name, self.types[name].shape) is None for name in eligible)
-        if plan.lora is not None and is_deciding and not stored:
-            names, shapes = self._program.names, find_matrices(self.types)
-            matrices = {place: name for place, name in enumerate(names) if name in shapes}
-            plan.lora.notice(self._program.jaxpr, matrices)
+
+        if not stored:
+            self._detect_lora(eligible)
         self.adapters = {} if stored else self._find_adapters()
         """If the plan merges them, the LoRA adapters of all weights, quantized or not."""
-        factors = list_factors(self.adapters)
 
         # Only quantized weights have sites, so those that stay in float must be known first.
-        may_stay_float = [
-            x for x in eligible if x in factors or not recipes.is_required(plan.policy, x)
-        ]
-        # Under the rules of earlier releases, each call decides for itself, unless it quantizes
-        # nothing.
-        self._follows_plan = plan.edition.keeps_first_decision
-        float_reasons = self._find_float_reasons(may_stay_float)
-        if len(float_reasons) == len(eligible) and not stored and not self._follows_plan:
-            self._follows_plan = True  # for a call that multiplies no weight, such as a penalty
-            float_reasons = self._find_float_reasons(may_stay_float)
+        float_reasons = self._decide_floats(eligible, has_stored=bool(stored))
         if selected and len(float_reasons) == len(eligible) and not stored:
             explanations = [f" {name} is {reason}." for name, reason in float_reasons.items()]
             raise ValueError(recipes.NOTHING_TO_ROUND + "".join(explanations[:1]))
@@ -211,6 +169,7 @@ class Traced:
             if leaf.layout is None:  # files of the first format have none
                 self._leaves[name] = weights.with_layout(leaf, self.survey.uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
+
         # Choose the recipes with their final sites. Weights with structural zeros get no rotation.
         chosen = {name: self._choose(name, self._sites[name]) for name in to_quantize}
         recipes.refuse_missed(plan.policy, chosen)
@@ -219,7 +178,8 @@ class Traced:
         }
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
         if plan.lora is not None and self.adapters:
-            merged = plan.lora.record(self.adapters, self.recipes, {x: x for x in self.types})
+            paths = {name: name for name in self.types}  # the names are the model's paths already
+            merged = plan.lora.record(self.adapters, self.recipes, paths)
             self._program = dataclasses.replace(self._program, adapters=merged)
         self.decisions: Decisions = {
             (name, self.types[name].shape): decision
@@ -227,6 +187,79 @@ class Traced:
             if decision != candidates.UNUSED
         }
         """For the weights that this call uses, or that the plan knew."""
+
+    def _trace_call(self, function: Callable[..., Any], params: Any, arguments: Any) -> None:
+        """Traces the call to `_program`, and keeps its parameters and inputs for evaluating that.
+
+        `arguments` is the pair of positional and keyword arguments after `params`. The function may
+        change them, as an NNX module updates its state. `_effects` records and undoes such changes,
+        so that `apply` can replay them with real values.
+        """
+        # Set the static leaves aside; `_complete_params` puts them back.
+        params, self._complete_params = split_static(params, is_weight)
+        self._effects = effects = Effects(arguments)
+        self._input_ids = {*map(id, jax.tree.leaves(arguments))}
+        # The function closes over those arrays that are tracers already.
+        self._inputs = [
+            x for x in jax.tree.leaves(arguments) if is_array(x) and not isinstance(x, Tracer)
+        ]
+
+        def call_with_arrays(params: Any, *arrays: Any) -> Any:
+            """Calls the function on traced inputs; returns the tracers it returned or stored."""
+            tracer_by_id = dict(zip(map(id, self._inputs), arrays, strict=True))
+            inputs, keywords = effects.replace_leaves(
+                arguments, lambda leaf: tracer_by_id.get(id(leaf), leaf)
+            )
+            return effects.capture(
+                lambda: function(self._complete_params(params), *inputs, **keywords)
+            )
+
+        leaves, self._tree = jax.tree.flatten(params, is_weight)
+        leaves = [*map(as_stored, leaves)]
+        try:
+            with jax.check_tracer_leaks(False):  # `effects` keeps tracers until they have values
+                self._program = Program.of(
+                    call_with_arrays, self._tree.unflatten(leaves), self._inputs
+                )
+        finally:
+            effects.undo()
+        self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
+
+    def _detect_lora(self, eligible: Sequence[str]) -> None:
+        """Lets the plan turn on LoRA merging if the jaxpr seems to have an adapter.
+
+        That happens only while one of the `eligible` weights has no decision yet.
+        """
+        plan = self._plan
+        has_undecided = any(plan.find(name, self.types[name].shape) is None for name in eligible)
+        if plan.lora is None or not has_undecided:
+            return
+        matrices = find_matrices(self.types)
+        by_position = {
+            position: name for position, name in enumerate(self._program.names) if name in matrices
+        }
+        plan.lora.notice(self._program.jaxpr, by_position)
+
+    def _decide_floats(self, eligible: Sequence[str], *, has_stored: bool) -> dict[str, str]:
+        """Returns the reason for each of the `eligible` weights that stays in float.
+
+        It also sets `_follows_plan`, whether the decisions of earlier calls bind this one. In old
+        editions they do not, unless this call would quantize nothing by itself, as with a weight
+        penalty that has no matmul. `has_stored` means that some weight is quantized already.
+        """
+        lora_factors = list_factors(self.adapters)
+        may_stay_float = [
+            name
+            for name in eligible
+            if name in lora_factors or not recipes.is_required(self._plan.policy, name)
+        ]
+        self._follows_plan = self._plan.edition.keeps_first_decision
+        float_reasons = self._find_float_reasons(may_stay_float)
+        quantizes_nothing = len(float_reasons) == len(eligible) and not has_stored
+        if quantizes_nothing and not self._follows_plan:
+            self._follows_plan = True
+            float_reasons = self._find_float_reasons(may_stay_float)
+        return float_reasons
 
     def warn_of_closure(self) -> None:
         """Warns if the function closes over many weights, besides those that are its parameters."""
@@ -257,11 +290,11 @@ class Traced:
                 matrices = weights.matrices_of(full_weight, recipe.layout, recipe.quantizer)
                 if weight_clips := recipe.quantizer.init(matrices):
                     clips[name] = weight_clips
-        # The parameters with quantized weights, computed only if needed. The activations are
-        # calibrated on these. Quantizers that choose their weights have no thresholds to warn of.
+        # The activations are calibrated with quantized weights, which are computed on demand.
         quantized_params = functools.cache(lambda: [*self._quantize_params(clips).values()])
-        if not all(recipe.quantizer.chooses_weights for recipe in self.recipes.values()):
-            quantized_params()  # warns if clipping removes much of a weight
+        may_clip = any(not recipe.quantizer.chooses_weights for recipe in self.recipes.values())
+        if may_clip:
+            quantized_params()  # only for its warning, if clipping removes much of a weight
 
         def run(**options: Any) -> Any:
             return self._program.run(quantized_params(), self._inputs, **options)
@@ -285,13 +318,14 @@ class Traced:
             clips_by_site = {site.name: input_clips(weight)}
             return site.quantizer, activations.clips_of(site, clips_by_site, weight.layout, use)
 
-        # From these floats, the reader quantizes single layers inside scans and checkpoints. Only a
-        # compiler can drop the quantization of the whole stacks that these layers replace.
-        float_weights = {
-            name: self._float_weight(name)
-            for name in (() if eager.is_eager() else self.recipes)
-            if not clips.get(name) and not input_clips(leaves[name])
-        }
+        # Given the float weights, the reader quantizes each layer inside the scan or checkpoint
+        # that uses it, which saves memory. That pays only when compiled, since the compiler drops
+        # the unused quantization of the whole weight above. Weights with clips are not sliced.
+        float_weights = {}
+        if not eager.is_eager():
+            for name in self.recipes:
+                if not clips.get(name) and not input_clips(leaves[name]):
+                    float_weights[name] = self._float_weight(name)
         outputs, _ = self._program.run(
             [*leaves.values()],
             self._inputs,
@@ -301,20 +335,25 @@ class Traced:
         )
         # The program's outputs are the values of the tracers that the function returned or stored.
         pairs = zip(self._effects.tracers, outputs, strict=True)
-        return self._effects.commit({id(tracer): lambda x=x: x for tracer, x in pairs})
+        value_getters = {id(tracer): lambda value=value: value for tracer, value in pairs}
+        return self._effects.commit(value_getters)
 
     def deploy(self, clips: Clips) -> Any:
-        """Returns the parameters with packed weights; the B of each merged LoRA adapter is zero."""
+        """Returns the parameter tree for inference, with its weights quantized and packed.
+
+        A LoRA adapter is merged into its weight, W + s A B. Its B is then set to zero, so that the
+        unchanged model does not add the adapter a second time.
+        """
         adapters = self._program.adapters
         quantized = {
             name: self._round(name, recipe.merging(name, adapters), clips)
             for name, recipe in self.recipes.items()
         }
         packed = {name: weights.for_inference(x, name) for name, x in quantized.items()}
-        up_factors = (adapter.up for adapter in adapters.values())
-        return self._replace(
-            packed | {name: jnp.zeros_like(self._leaves[name]) for name in up_factors}
-        )
+        zeroed_factors = {
+            adapter.up: jnp.zeros_like(self._leaves[adapter.up]) for adapter in adapters.values()
+        }
+        return self._replace(packed | zeroed_factors)
 
     @functools.cached_property
     def survey(self) -> Survey:
@@ -329,38 +368,45 @@ class Traced:
     def _choose(self, name: str, site: Site) -> Recipe | str:
         """Returns a weight's recipe, or its reason to stay in float.
 
-        An earlier decision of the plan takes precedence; otherwise the uses in this call decide.
+        The plan's decision from an earlier call takes precedence, except in old editions. Without
+        one, the uses in this call decide.
         """
-        shape, quantizer = self.types[name].shape, self._plan.policy.weight(name)
+        policy, shape = self._plan.policy, self.types[name].shape
+        quantizer = policy.weight(name)
         assert quantizer is not None
-        # A `Recipe`, a string with the reason to stay in float, or None if no call has decided.
-        decision = self._plan.find(name, shape)
-        if not isinstance(decision, Recipe | str) or not self._follows_plan:
-            evidence, is_named = (self.survey, self._plan.constants), self._plan.policy.names(name)
-            proposal = recipes.choose(name, shape, quantizer, site, *evidence, is_named=is_named)
-            # A weight that the policy requires need not be multiplied in every call.
+        earlier = self._plan.find(name, shape)
+        if not isinstance(earlier, Recipe | str) or not self._follows_plan:
+            survey, constants = self.survey, self._plan.constants
+            proposal = recipes.choose(
+                name, shape, quantizer, site, survey, constants, is_named=policy.names(name)
+            )
+            # A weight that this call does not multiply keeps the recipe of a call that did.
             lacks_matmul = isinstance(proposal, str) and not quantizer.chooses_weights
-            if not (lacks_matmul and isinstance(decision, Recipe)):
+            keeps_earlier_recipe = lacks_matmul and isinstance(earlier, Recipe)
+            if not keeps_earlier_recipe:
                 return proposal
-        if isinstance(decision, str):
-            return decision
+        if isinstance(earlier, str):
+            return earlier
+        assert isinstance(earlier, Recipe)
         # Which weights share a site, and so its name, depends on the call.
-        return dataclasses.replace(decision, site=site.name)
+        return dataclasses.replace(earlier, site=site.name)
 
     def _find_float_reasons(self, names: Sequence[str]) -> dict[str, str]:
         """Returns the reason for each of the named weights that stays in float."""
         choices = {}
         for name in names:
             input_quantizer = activations.find_quantizer(self._plan.policy, self._plan.sites, name)
-            # Only the site's quantizer affects the reason, so the weight's name stands in for its
-            # names.
-            choices[name] = self._choose(name, Site(name, input_quantizer, name))
+            # The real sites are not known yet, but only a site's quantizer affects the reason.
+            provisional_site = Site(name, input_quantizer, name)
+            choices[name] = self._choose(name, provisional_site)
         return {name: choice for name, choice in choices.items() if isinstance(choice, str)}
 
     def _find_shards(self, names: Sequence[str]) -> None:
-        """Infers the partition specs of sharded parameters from their `all_gather`s.
+        """Finds which of the named parameters are shards of larger weights, and sets their specs.
 
-        Each pass reveals one more gather of a weight, so this repeats until nothing changes.
+        With FSDP inside `shard_map`, a parameter is one device's shard, which the model all-gathers
+        before its matmul. The full weight is the one to quantize. A weight may be gathered over
+        several mesh axes, and each pass reveals one more gather, so this repeats until none is new.
         """
         # The gathered mesh axes of a `shard_map` around this call. Without any, no parameter is a
         # shard.

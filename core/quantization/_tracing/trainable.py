@@ -199,7 +199,8 @@ def of_stored(stored: Stored, name: str) -> Trainable:
     codes, layout = stored.codes, stored.layout
     has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
     # Without per-group steps, a magnitude beyond the signed range reveals a zero point.
-    if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
+    has_zero_point = codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps
+    if layout is None or has_zero_point:
         raise ValueError(
             f"cannot make {name} trainable, because it was quantized with a zero point or stored "
             "in an older format. Quantize the original float weights again."
@@ -223,20 +224,25 @@ def no_gains(stored: Stored) -> Params:
 
 
 def apply_gains(stored: Stored, gains: Params) -> Stored:
-    """Multiplies scales and smoothing factors by exp(gain), so that one learning rate suits all."""
+    """Multiplies a weight's scales by exp(gains["scale"]), and its smoothing factors likewise.
+
+    Fine-tuning learns these logarithms and not the scales themselves, so that one learning rate
+    suits scales of any size. The codes do not change.
+    """
     codes, smoothing, numbers = stored.codes, stored.smoothing, stored.numbers
     scale_factors = jnp.exp(gains["scale"]).reshape(codes.scale.shape)
     if numbers is not None:
-        # The floats that carry the gradients get the same factors; `dequantize` broadcasts them.
+        # The dequantized copy gets the same factors; `dequantize` repeats them for each group.
         numbers = dequantize(Quantized(numbers, scale_factors))
     if smoothing is not None:
-        input_factors = jnp.exp(
-            _average_over_taps(gains["smoothing"].reshape(smoothing.shape), stored)
-        )
+        input_gains = gains["smoothing"].reshape(smoothing.shape)
+        input_factors = jnp.exp(_average_over_taps(input_gains, stored))
         smoothing = smoothing * input_factors
-        numbers = None if numbers is None else numbers * input_factors[..., None]
+        if numbers is not None:
+            numbers = numbers * input_factors[..., None]
     scale = codes.scale * scale_factors
-    if isinstance(stored, StoredInFormat):  # The runtime must be able to store the trained scales.
+    if isinstance(stored, StoredInFormat):
+        # Round to scales that the other runtime can store, with straight-through gradients.
         scale = with_gradients_of(stored.quantizer.nearest_scales(scale), scale)
     codes = codes.replace(codes.codes, scale)
     return dataclasses.replace(stored, codes=codes, smoothing=smoothing, numbers=numbers)
@@ -271,23 +277,28 @@ def _average_over_taps(gains: jax.Array, stored: Stored) -> jax.Array:
 def _grow_scales(scale: jax.Array, weights: jax.Array, top_levels: jax.Array) -> jax.Array:
     """Grows the scales ``[..., 1, out]`` of outputs whose weights have outgrown their range.
 
-    This happens to weights that start at or near zero, as in adapters.
+    This happens to weights that start at or near zero, as in adapters. Up to twice the range, the
+    scale stays and the largest weights are clipped. At three times the range, it grows by 9 / 4.
+    From four times on, it covers all weights.
 
-    `weights` and their `top_levels`, in units of the scale, are ``[..., in, out]``.
+    `weights` are ``[..., in, out]``. `top_levels`, of the same shape, is the largest value that
+    each can be quantized to, in units of the scale.
     """
     # The scale at which each output's highest level would just reach its largest weight.
     covering = jnp.abs(weights).max(-2, keepdims=True) / jnp.abs(top_levels).max(-2, keepdims=True)
-    # Stretching begins, without a jump, once `covering / scale` reaches `_MAX_OUTGROWTH`, and
-    # covers all weights from twice that ratio on.
-    stretched = jnp.minimum(covering, covering * (covering / scale) / _MAX_OUTGROWTH**2)
+    outgrowth = covering / scale
+    # The second term equals `scale` where `outgrowth` is `_MAX_OUTGROWTH`, so there is no jump.
+    stretched = jnp.minimum(covering, covering * outgrowth / _MAX_OUTGROWTH**2)
     return jnp.maximum(scale, stretched)
 
 
 @jax.jit
 def _dequantize(stored: Stored, unused: tuple[np.ndarray, ...]) -> tuple[jax.Array, _FixedRows]:
-    """Dequantizes a weight to float32 in the parameter's shape; also returns its `_FixedRows`.
+    """Dequantizes a weight to float32 in the parameter's shape, as the start of fine-tuning.
 
-    `unused` holds the indices of the inputs whose weights were all zero.
+    Also returns the rows that are not trained, but are needed to get the same codes again, since
+    the rotation mixes them with the others: those that pad the input axis to whole groups, and
+    those at the indices `unused`, of inputs whose weights were all zero.
     """
     assert stored.layout is not None
     matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
@@ -305,30 +316,38 @@ def _round_to_grid(
     fixed_rows: _FixedRows,
     packs: bool,
 ) -> Stored:
-    """Rounds float weights to the levels of `start`, the packed weight that training began from."""
+    """Quantizes a weight in fine-tuning to the levels of the packed weight that it started from.
+
+    Args:
+        weight: the current floats, in the parameter's shape.
+        gains: the learned logarithms of factors on the scales and the smoothing.
+        start: the original weight without its codes: its scales, smoothing and layout.
+        steps: its steps ``[..., in / 32, out]``, if it has any.
+        fixed_rows: its untrained rows, which the rotation mixes with those of `weight`.
+        packs: whether to bit-pack the result.
+    """
     assert start.layout is not None
     weight_rows = mark_matrices(start.layout.arrange(weight))
     # Restore the rows that are not trained: the padding, and those of unused inputs.
     matrices = jnp.concatenate([weight_rows, fixed_rows.padding], axis=-2)
     if fixed_rows.unused is not None:
         matrices = matrices.at[fixed_rows.indices].set(fixed_rows.unused)
-    # The distance of two levels at each element, [..., in, out], is its group's step times its
-    # scale.
+    # The step of each element's group, [..., in, out].
     step_sizes = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
     # The range of quantized values: that of the bit width, or the weight's own if it is narrower.
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)
     low, high = -min(magnitude, half), min(magnitude, half - 1)
 
-    # Packed codes carry no gradient; `pack_for_training` leads it straight to `matrices`.
+    # Packed codes carry no gradient; `pack_for_training` passes it straight to `matrices`.
     source = jax.lax.stop_gradient(matrices) if packs else matrices
     rotated = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
     # A weight without smoothing keeps its range, which a policy's clips have set.
     if start.smoothing is not None and start.edition.widens_levels:
         scale = _grow_scales(scale, jax.lax.stop_gradient(rotated), high * step_sizes)
-    spacings = dequantize(start.codes.replace(step_sizes, scale))
-    # The flags: clipped elements get gradients too, and rounding errors give the scale none.
-    codes = round_clip(rotated, spacings, low, high, True, False)
+    spacings = dequantize(start.codes.replace(step_sizes, scale))  # step * scale, between levels
+    clipped_get_gradients, errors_train_scale = True, False
+    codes = round_clip(rotated, spacings, low, high, clipped_get_gradients, errors_train_scale)
     if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.
         codes = with_gradients_of(start.quantizer.nearest_codes(rotated / spacings), codes)
     quantized = show_non_finite(start.codes.replace(codes, scale), rotated)

@@ -55,8 +55,12 @@ class View(NamedTuple):
 
     @classmethod
     def whole(cls, shape: Sequence[int]) -> "View":
-        """The identity view."""
-        return cls(tuple(np.arange(n) * math.prod(shape[i + 1 :]) for i, n in enumerate(shape)))
+        """The view of a whole parameter; for [2, 3], its offsets are [0, 3] and [0, 1, 2]."""
+        offsets = []
+        for axis, size in enumerate(shape):
+            stride = math.prod(shape[axis + 1 :])
+            offsets.append(np.arange(size) * stride)
+        return cls(tuple(offsets))
 
     @property
     def shape(self) -> tuple[int, ...]:
@@ -84,55 +88,55 @@ class View(NamedTuple):
         return View(tuple(self.offsets[axis] for axis in order), self.start, picks)
 
     def cut(self, parts: Sequence[slice]) -> "View | None":
-        """The view sliced along each axis; None if that leaves no element."""
-        # The first offset of each slice moves into `start`. Picks are sliced only where they vary.
+        """Slices the view, with one of `parts` for each axis; None if that leaves no element.
+
+        The first offset of each axis stays 0, so what a slice skips moves into `start`: ``[1:]``
+        turns the offsets [0, 3, 6] into [0, 3], and adds 3 to `start`.
+        """
         sliced_offsets = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
-        if not all(map(len, sliced_offsets)):
+        if any(len(offsets) == 0 for offsets in sliced_offsets):
             return None
-        picks = self._map_picks(
-            lambda indices: indices[
-                *(part if n > 1 else slice(1) for part, n in zip(parts, indices.shape, strict=True))
-            ]
-        )
+
+        def slice_indices(indices: jax.Array) -> jax.Array:
+            # An axis of size 1 is broadcast, and must stay as it is.
+            pairs = zip(parts, indices.shape, strict=True)
+            return indices[tuple(part if size > 1 else slice(1) for part, size in pairs)]
+
+        picks = self._map_picks(slice_indices)
         start = self.start + sum(int(offsets[0]) for offsets in sliced_offsets)
         return View(tuple(offsets - offsets[0] for offsets in sliced_offsets), start, picks)
 
     def reshape(self, shape: Sequence[int]) -> "View | None":
-        """The view in another shape; None if offsets for each axis cannot express that."""
-        picked = sorted(self.picked_axes)
-        # Picked axes must not be split or merged. An axis survives if the new shape has one of its
-        # size, with the same product of sizes before it.
-        new_axis_by_position = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
-        old_axis_by_new = {
-            new_axis_by_position.get((math.prod(self.shape[:axis]), self.shape[axis])): axis
-            for axis in picked
-        }
-        if None in old_axis_by_new or 0 in shape:
-            return None
-        # Old axes are merged until a new one can be split off. That works if the merged offsets
-        # are a sum of one term for the new axis and one for the rest. Each axis's first offset is
-        # 0, so the table's first column and first row would be those terms.
-        old_axes, merged, new_axes = list(self.offsets), np.zeros(1, int), []
-        for size in shape:
-            while len(merged) % size:
-                merged = np.add.outer(merged, old_axes.pop(0)).ravel()
-            table = merged.reshape(size, -1)
-            if not np.array_equal(table, table[:, :1] + table[:1]):
+        """The view in another shape; None if no view can express that.
+
+        That is so if the reshape splits or merges an axis along which a dynamic index varies, or if
+        the elements' positions would not be a sum of one offset for each axis.
+        """
+        old_axis_by_new = {}
+        for old_axis in sorted(self.picked_axes):
+            new_axis = _find_same_axis(self.shape, old_axis, shape)
+            if new_axis is None:
                 return None
-            new_axes.append(table[:, 0])
-            merged = table[0]
-        picks = self._map_picks(
-            lambda indices: indices.reshape(
-                [
-                    indices.shape[old_axis_by_new[axis]] if axis in old_axis_by_new else 1
-                    for axis in range(len(shape))
-                ]
-            )
-        )
-        return View(tuple(new_axes), self.start, picks)
+            old_axis_by_new[new_axis] = old_axis
+        if 0 in shape:
+            return None
+        offsets = _reshape_offsets(self.offsets, shape)
+        if offsets is None:
+            return None
+
+        def reshape_indices(indices: jax.Array) -> jax.Array:
+            new_shape = [1] * len(shape)
+            for new_axis, old_axis in old_axis_by_new.items():
+                new_shape[new_axis] = indices.shape[old_axis]
+            return indices.reshape(new_shape)
+
+        return View(offsets, self.start, self._map_picks(reshape_indices))
 
     def broadcast(self, shape: Sequence[int], places: Sequence[int]) -> "View":
-        """The view repeated to `shape`, in which its own axes lie at `places`."""
+        """Repeats the view to `shape`, like `jax.lax.broadcast_in_dim`; its axes go to `places`.
+
+        An axis that repeats has offsets of zero, so that all its positions read the same elements.
+        """
         offsets_by_axis = dict(zip(places, self.offsets, strict=True))
         offsets = (
             np.broadcast_to(offsets_by_axis.get(axis, 0), size) for axis, size in enumerate(shape)
@@ -147,9 +151,15 @@ class View(NamedTuple):
         sizes: Sequence[int],
         mesh_axes: tuple[Any, ...] | None = None,
     ) -> "View | None":
-        """A dynamic slice; None unless the elements of each sliced axis are equally spaced.
+        """Takes a dynamic slice; None unless the elements of each sliced axis are equally spaced.
 
-        `starts` are by axis: scalars, or arrays with the axes of the view. See `Pick` for the rest.
+        Row i of a parameter [4, 8] is ``pick({0: i}, (1, 8))``: the view of row 0, plus a `Pick`
+        that adds i times the stride 8. As in `jax.lax.dynamic_slice`, starts are clipped to fit.
+
+        Args:
+            starts: the traced start by axis, as a scalar or an array with the axes of the view.
+            sizes: the slice's size along every axis.
+            mesh_axes: if the starts are this device's position, the mesh axes along which.
         """
         picks = []
         for axis, start in starts.items():
@@ -163,31 +173,44 @@ class View(NamedTuple):
             indices = jnp.clip(start.astype(jnp.int32), 0, choices - 1)
             picks.append(Pick(indices, stride, choices, mesh_axes))
         # The slice at start 0, which the new picks then shift.
-        first = self.cut([slice(size) for size in sizes])
-        return first and first._replace(picks=(*first.picks, *picks))
+        first_slice = self.cut([slice(size) for size in sizes])
+        if first_slice is None:
+            return None
+        return first_slice._replace(picks=(*first_slice.picks, *picks))
 
     def gather(self, indices: jax.Array, dimensions: Any, sizes: Sequence[int]) -> "View | None":
-        """Applies a `jax.lax.gather` with clipped indices; None if the result is not a view."""
+        """Applies a `jax.lax.gather` with clipped indices; None if the result is not a view.
+
+        A gather is one dynamic slice for each index. To look up 5 tokens in a table [100, 8], the
+        view is repeated to [5, 100, 8], sliced at the tokens to [5, 1, 8], and reshaped to [5, 8].
+        `dimensions` are the gather's dimension numbers, and `sizes` its slice sizes.
+        """
         if self.picked_axes or dimensions.operand_batching_dims or 0 in indices.shape:
             return None
-        # A gather is a dynamic slice for each index: put the indices' axes in front, and slice.
-        batch, axes = indices.shape[:-1], range(len(sizes))
-        with_batch = (*batch, *self.shape)
-        repeated = self.broadcast(with_batch, range(len(batch), len(with_batch)))
-        starts = {
-            len(batch) + axis: indices[..., n].reshape(*batch, *[1] * len(axes))
-            for n, axis in enumerate(dimensions.start_index_map)
-        }
-        picked = repeated.pick(starts, (*batch, *sizes))
-        # Drop the collapsed axes, and move the slices' axes to the gather's `offset_dims`.
-        slice_shape = [sizes[axis] for axis in axes if axis not in dimensions.collapsed_slice_dims]
-        picked = picked and picked.reshape((*batch, *slice_shape))
-        rank = len(batch) + len(slice_shape)
-        result_axes = [
-            *(n for n in range(rank) if n not in dimensions.offset_dims),
-            *dimensions.offset_dims,
-        ]
-        return picked and picked.transpose(np.argsort(result_axes).tolist())
+        batch_shape = indices.shape[:-1]  # the last axis holds the coordinates of one start
+        batch_rank, slice_rank = len(batch_shape), len(sizes)
+        repeated_shape = (*batch_shape, *self.shape)
+        repeated = self.broadcast(repeated_shape, range(batch_rank, len(repeated_shape)))
+
+        starts = {}
+        for coordinate, axis in enumerate(dimensions.start_index_map):
+            start = indices[..., coordinate]
+            starts[batch_rank + axis] = start.reshape(*batch_shape, *[1] * slice_rank)
+        sliced = repeated.pick(starts, (*batch_shape, *sizes))
+        if sliced is None:
+            return None
+
+        collapsed_axes = dimensions.collapsed_slice_dims
+        slice_shape = [size for axis, size in enumerate(sizes) if axis not in collapsed_axes]
+        collapsed = sliced.reshape((*batch_shape, *slice_shape))
+        if collapsed is None:
+            return None
+
+        # In the result, the slice's axes lie at `offset_dims`, and the batch axes at the others.
+        result_axes = range(batch_rank + len(slice_shape))
+        batch_axes = [axis for axis in result_axes if axis not in dimensions.offset_dims]
+        destinations = [*batch_axes, *dimensions.offset_dims]
+        return collapsed.transpose(np.argsort(destinations).tolist())
 
     def _map_picks(self, change: Any) -> tuple[Pick, ...]:
         """The picks with `change` applied to those indices that are arrays."""
@@ -197,6 +220,45 @@ class View(NamedTuple):
         )
 
 
+def _find_same_axis(old_shape: Sequence[int], axis: int, new_shape: Sequence[int]) -> int | None:
+    """Returns where a reshape puts an axis; None if it splits the axis or merges it with another.
+
+    The new axis must have the same size, and the same product of sizes before it. From [6, 5] to
+    [2, 3, 5], axis 1 becomes axis 2, and axis 0 is split.
+    """
+    outer_size = math.prod(old_shape[:axis])
+    for new_axis, size in enumerate(new_shape):
+        if size == old_shape[axis] and math.prod(new_shape[:new_axis]) == outer_size:
+            return new_axis
+    return None
+
+
+def _reshape_offsets(
+    offsets: Sequence[np.ndarray], shape: Sequence[int]
+) -> tuple[np.ndarray, ...] | None:
+    """Returns offsets for the axes of `shape` that give the same elements in the same order.
+
+    The single axis [0, 1, 2, 3, 4, 5] becomes [0, 3] and [0, 1, 2] for the shape [2, 3]. The
+    elements [0, 3, 1, 4, 2, 5] of a transposed matrix have no such offsets, which gives None.
+    """
+    remaining_axes = list(offsets)
+    merged = np.zeros(1, int)  # the flattened offsets of the old axes taken so far
+    new_offsets = []
+    for size in shape:
+        # Merge old axes until the new one can be split off.
+        while len(merged) % size:
+            merged = np.add.outer(merged, remaining_axes.pop(0)).ravel()
+        table = merged.reshape(size, -1)
+        # Each axis's first offset is 0. So if the table is a sum of offsets for the new axis and
+        # offsets for the rest, these are its first column and its first row.
+        first_column, first_row = table[:, 0], table[0]
+        if not np.array_equal(table, np.add.outer(first_column, first_row)):
+            return None
+        new_offsets.append(first_column)
+        merged = first_row
+    return tuple(new_offsets)
+
+
 def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None]:
     """Applies an equation to a view, its first operand; returns one view per result.
 
@@ -204,7 +266,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     select elements, or that no view can express its result.
     """
     name, options = equation.primitive.name, equation.params
-    full_slices = [slice(None)] * len(view.shape)
+    rank = len(view.shape)
     if name in IDENTITIES and len(equation.outvars) == 1:
         return [view]
     if name == "convert_element_type" and jnp.issubdtype(options["new_dtype"], jnp.floating):
@@ -212,52 +274,64 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     if name == "transpose":
         return [view.transpose(options["permutation"])]
     if name in ("reshape", "squeeze"):
-        # `lax.reshape` may transpose its operand first.
-        order = options["dimensions"] if name == "reshape" else None
-        return [(view.transpose(order) if order else view).reshape(equation.outvars[0].aval.shape)]
+        if name == "reshape" and options["dimensions"]:  # `lax.reshape` may transpose first
+            view = view.transpose(options["dimensions"])
+        return [view.reshape(equation.outvars[0].aval.shape)]
     if name == "broadcast_in_dim":
         return [view.broadcast(options["shape"], options["broadcast_dimensions"])]
     if name == "rev":
-        flipped = options["dimensions"]
-        return [
-            view.cut(
-                [slice(None, None, -1 if n in flipped else 1) for n in range(len(full_slices))]
-            )
-        ]
+        steps = [-1 if axis in options["dimensions"] else 1 for axis in range(rank)]
+        return [view.cut([slice(None, None, step) for step in steps])]
     if name == "slice":
-        strides = options["strides"] or [1] * len(full_slices)
-        return [
-            view.cut([*map(slice, options["start_indices"], options["limit_indices"], strides)])
-        ]
+        steps = options["strides"] or [1] * rank
+        slices = [*map(slice, options["start_indices"], options["limit_indices"], steps)]
+        return [view.cut(slices)]
     if name in ("split", "unstack"):
-        # `unstack` has no `sizes`: its parts have length 1, and the reshape drops their axis.
-        axis, results = options["axis"], [variable.aval.shape for variable in equation.outvars]
-        ends = itertools.pairwise(np.cumsum([0, *options.get("sizes", [1] * len(results))]))
-        parts = (
-            view.cut([*full_slices[:axis], slice(*end), *full_slices[axis + 1 :]]) for end in ends
-        )
-        return [part and part.reshape(shape) for part, shape in zip(parts, results, strict=True)]
+        return _split(view, equation)
     if name == "dynamic_slice":
-        return [view.pick(dict(enumerate(map(jnp.asarray, others))), options["slice_sizes"])]
+        starts = {axis: jnp.asarray(start) for axis, start in enumerate(others)}
+        return [view.pick(starts, options["slice_sizes"])]
     if name == "gather":
         indices = jnp.asarray(others[0])
         return [view.gather(indices, options["dimension_numbers"], options["slice_sizes"])]
     return [None]
 
 
+def _split(view: View, equation: Any) -> list[View | None]:
+    """Applies a `split` or `unstack` equation to a view; returns the view of each part, or None."""
+    axis = equation.params["axis"]
+    result_shapes = [result.aval.shape for result in equation.outvars]
+    # `unstack` has no `sizes`: its parts have length 1, and the reshape drops their axis.
+    sizes = equation.params.get("sizes", [1] * len(result_shapes))
+    bounds = itertools.pairwise(np.cumsum([0, *sizes]))
+    parts = []
+    for (start, stop), shape in zip(bounds, result_shapes, strict=True):
+        slices = [slice(None)] * len(view.shape)
+        slices[axis] = slice(start, stop)
+        part = view.cut(slices)
+        parts.append(None if part is None else part.reshape(shape))
+    return parts
+
+
 def gathers_any_number_of_rows(equation: Any) -> bool:
-    """Tells whether an equation is a lookup whose indices have a symbolic shape, for an export."""
+    """Whether an equation is an embedding lookup whose number of tokens is symbolic.
+
+    That happens under `jax.export` with polymorphic shapes. A `View` needs static sizes.
+    """
     if equation.primitive.name != "gather":
         return False
     is_symbolic = any(map(jax.export.is_symbolic_dim, equation.invars[1].aval.shape))
     # A lookup takes vectors, so at most one axis of its slices is longer than 1.
-    return is_symbolic and sum(size != 1 for size in equation.params["slice_sizes"]) <= 1
+    long_axes = [size for size in equation.params["slice_sizes"] if size != 1]
+    return is_symbolic and len(long_axes) <= 1
 
 
 def mark_fill(gathered: View, shape: Sequence[int], indices: Any, options: dict[str, Any]) -> View:
     """Adds a `Pick` that flags the out-of-bounds indices of a gather in fill mode.
 
-    `shape` is the shape of the gather's operand. `fill` later writes the fill value at these flags.
+    For the indices [2, 9] into a table of 4 rows, `gathered` is the view of rows 2 and 3, and the
+    flags are [0, 1]. `fill` later writes the gather's fill value where a flag is 1. `shape` is that
+    of the gather's operand, and `options` are the equation's params.
     """
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
         return gathered
@@ -267,9 +341,12 @@ def mark_fill(gathered: View, shape: Sequence[int], indices: Any, options: dict[
     inside = jnp.all(
         (indices >= 0) & (indices <= np.broadcast_to(last_start, indices.shape)), axis=-1
     )
-    is_outside = jnp.expand_dims(~inside, dimensions.offset_dims) if inside.ndim else ~inside
-    # With stride 0 it moves no element, and its two choices are inside (0) and outside (1).
-    flag = Pick(is_outside.astype(jnp.int32), 0, 2, fill_value=float(options["fill_value"]))
+    is_outside = ~inside
+    if is_outside.ndim:  # One flag covers a whole slice, whose axes are `offset_dims`.
+        is_outside = jnp.expand_dims(is_outside, dimensions.offset_dims)
+    # As a pick, the flags follow later transposes and slices. With stride 0 they move nothing.
+    fill_value = float(options["fill_value"])
+    flag = Pick(is_outside.astype(jnp.int32), stride=0, choices=2, fill_value=fill_value)
     return gathered._replace(picks=(*gathered.picks, flag))
 
 

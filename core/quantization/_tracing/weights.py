@@ -67,18 +67,30 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
 
 
 def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
-    """Whether some matmul uses only part of a stack of matrices, as with stacked layers."""
-    matrices = math.prod(layout.matrices[:-2])
-    # A matmul that gathers its matrices by an index array, as of experts, does not count.
-    return matrices > 1 and any(
-        math.prod(use.view.shape[axis] for axis in use.axes.stack) < matrices
-        for use in uses
-        if use.axes and not use.view.picked_axes
-    )
+    """Whether a weight is a stack of layers: some matmul uses only part of its matrices.
+
+    For a weight [12, in, out], that holds for ``x @ w[3]`` or a scan over its first axis, but not
+    for one batched matmul with all twelve.
+    """
+    num_stored = math.prod(layout.matrices[:-2])
+    if num_stored <= 1:
+        return False
+    for use in uses:
+        # Skip uses that are no matmuls, and those that gather by an index array, as of experts.
+        if not use.axes or use.view.picked_axes:
+            continue
+        num_used = math.prod(use.view.shape[axis] for axis in use.axes.stack)
+        if num_used < num_stored:
+            return True
+    return False
 
 
 def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantizer:
-    """Translates a quantizer's granularity to a layout; each stacked layer gets its own scale."""
+    """Restates which elements share a scale, for a weight arranged as matrices ``[..., in, out]``.
+
+    One scale per convolution filter becomes one per output channel. One scale per tensor becomes
+    one per matrix if the weight stacks several layers, as if each layer were its own parameter.
+    """
     # A layout merges a kernel's spatial axes into its inputs, so each filter is an output channel.
     if quantizer.blocks == FILTER:
         return dataclasses.replace(quantizer, blocks=CHANNEL)
@@ -90,13 +102,16 @@ def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantize
 def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> jax.Array:
     """Arranges a parameter as ``[..., in, out]``, padded to whole groups of inputs.
 
-    The padding repeats the last rows. It does not affect results, since it multiplies zeros.
+    The last, partial group is filled by repeating its own rows, which keeps its range of values:
+    with groups of 4, six rows become [0, 1, 2, 3, 4, 5, 4, 5]. The added rows multiply only zeros.
     """
     matrices = mark_matrices(layout.arrange(parameter))
-    size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
-    if remainder := matrices.shape[-2] % size:
-        last = matrices[..., -remainder:, :][..., np.arange(size) % remainder, :]
-        matrices = jnp.concatenate([matrices[..., :-remainder, :], last], axis=-2)
+    group_size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
+    if remainder := matrices.shape[-2] % group_size:
+        partial_group = matrices[..., -remainder:, :]
+        filled_group = partial_group[..., np.arange(group_size) % remainder, :]
+        whole_groups = matrices[..., :-remainder, :]
+        matrices = jnp.concatenate([whole_groups, filled_group], axis=-2)
     return matrices
 
 
@@ -118,23 +133,21 @@ def _round_weight(
 
     def broadcast_clip(clip: jax.Array, like: Any) -> jax.Array:
         """Gives a threshold the shape of `like`, by repeating one that stacked layers share."""
-        return (
-            clip.reshape(like.shape)
-            if clip.size == like.size
-            else jnp.broadcast_to(clip, like.shape)
-        )
+        if clip.size == like.size:
+            return clip.reshape(like.shape)
+        return jnp.broadcast_to(clip, like.shape)
 
-    clips = (
-        jax.tree.map(broadcast_clip, clips, jax.eval_shape(quantizer.init, matrices))
-        if clips
-        else clips
-    )
+    if clips:
+        expected_clips = jax.eval_shape(quantizer.init, matrices)
+        clips = jax.tree.map(broadcast_clip, clips, expected_clips)
+    # Integers cannot hold NaN, so `show_non_finite` passes a diverged weight's NaN to its scale.
     codes = show_non_finite(quantizer.codes(clips, matrices), matrices)
     packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
-    # Packed values carry no gradients, so the floats `numbers` do. Unpacked values carry their own.
-    numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
-    final_codes = codes if numbers is None else packed
-    return Stored(final_codes, parameter.shape, parameter.dtype, layout, numbers=numbers)
+    if isinstance(packed.codes, PackedCodes):
+        # Packed values carry no gradients, so a dequantized copy does.
+        return Stored(packed, parameter.shape, parameter.dtype, layout, numbers=dequantize(codes))
+    # Values that are not or cannot be packed stay floats, and carry their own gradients.
+    return Stored(codes, parameter.shape, parameter.dtype, layout)
 
 
 def for_inference(stored: Stored, name: str) -> Stored:
@@ -151,7 +164,11 @@ def for_inference(stored: Stored, name: str) -> Stored:
 
 
 def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
-    """Warns if clipping removes much of a weight; needs concrete values."""
+    """Warns if quantizing `parameter` to `stored` has clipped off much of its norm.
+
+    This happens when a quantizer that is meant for training meets a pretrained weight's outliers.
+    Nothing is checked below 4 bits, for matrices with few inputs, or while values are traced.
+    """
     if (
         stored.layout is None
         or stored.codes.bits < 4
@@ -180,7 +197,11 @@ def of_codes(codes: Quantized) -> Stored:
 
 
 def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
-    """Infers a missing layout from the first matmul; an embedding table keeps its axes."""
+    """Gives a layout to a weight from an old file that has none, and reshapes its arrays to match.
+
+    The layout is inferred from the first matmul among `uses`: a convolution kernel [3, 3, 8, 16]
+    becomes a matrix [72, 16]. A weight without a matmul, such as a table, keeps its axes.
+    """
     matmul_uses = [use for use in uses if use.axes]
     if not matmul_uses or (layout := layout_of(stored.shape, matmul_uses)) is None:
         return dataclasses.replace(stored, layout=Layout.of_matrices(stored.shape))
@@ -191,5 +212,7 @@ def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
         if scale.size > 1:
             scale = scale.reshape(*shape[:-2], -1, scale.shape[-1])
         values = codes.codes.astype(jnp.int8).reshape(shape)
-        codes = codes.replace(values, scale.reshape(()) if scale.size == 1 else scale)
+        if scale.size == 1:
+            scale = scale.reshape(())
+        codes = codes.replace(values, scale)
     return dataclasses.replace(stored, codes=codes, layout=layout)

@@ -32,18 +32,20 @@ def has_structural_zeros(array: Any) -> bool:
     if not is_at_hand(array) or not _may_have_many_zeros(array):
         return False
     support = np.asarray(array) != 0
-    # Its matrices may be stacked, and their inputs and outputs may have several axes.
     shape = support.shape
-    # So try each division of the axes into stack, inputs (from `start`) and outputs (from `cut`).
-    stacks = (
-        support.reshape(-1, math.prod(shape[start:cut]), math.prod(shape[cut:]))
-        for start, cut in itertools.combinations(range(len(shape)), 2)
-    )
-    return any(all(map(_is_pattern, stack)) for stack in stacks)
+    # It is unknown which axes are the stack, the inputs and the outputs, so try each division:
+    # [2, 3, 4] is read as [1, 2, 12], [1, 6, 4] and [2, 3, 4].
+    for first_input_axis, first_output_axis in itertools.combinations(range(len(shape)), 2):
+        num_inputs = math.prod(shape[first_input_axis:first_output_axis])
+        num_outputs = math.prod(shape[first_output_axis:])
+        matrices = support.reshape(-1, num_inputs, num_outputs)
+        if all(map(_is_pattern, matrices)):
+            return True
+    return False
 
 
 def _may_have_many_zeros(array: Any) -> bool:
-    """Rules out a dense weight cheaply, without gathering its shards."""
+    """Whether a sample of a weight has a zero; rules out a dense one without gathering shards."""
     parts = [array]
     if isinstance(array, jax.Array):
         # One copy of each local shard.
@@ -52,20 +54,24 @@ def _may_have_many_zeros(array: Any) -> bool:
 
 
 def _is_pattern(support: np.ndarray) -> bool:
-    """Whether a matrix's mask of nonzeros is sparse, and banded, nested or Toeplitz."""
+    """Whether a matrix's mask of nonzeros is sparse, and forms bands, chains or shifts."""
     # Inputs and outputs without any weight need no pattern to stay zero.
-    support = support[support.any(1)][:, support.any(0)]
+    support = support[support.any(axis=1)][:, support.any(axis=0)]
     if not support.size or 1 - support.mean() < MIN_SHARE_OF_ZEROS:
         return False
-    if support.sum(0).max() == 1 or support.sum(1).max() == 1:  # training fills an identity's zeros
+    per_column, per_row = support.sum(axis=0), support.sum(axis=1)
+    if per_column.max() == 1 or per_row.max() == 1:  # an identity, whose zeros training fills
         return False
-    by_density = support[:, np.argsort(support.sum(0))]
-    is_chain = (by_density[:, :-1] <= by_density[:, 1:]).all()
-    is_shifted = np.array_equal(support[1:, 1:], support[:-1, :-1])
+    # On booleans, `a <= b` means that b is nonzero wherever a is.
+    sparsest_first = support[:, np.argsort(per_column)]
+    is_chain = (sparsest_first[:, :-1] <= sparsest_first[:, 1:]).all()
+    is_shifted = np.array_equal(support[1:, 1:], support[:-1, :-1])  # constant along diagonals
     return bool(is_chain or is_shifted or _has_bands(support) or _has_bands(support.T))
 
 
 def _has_bands(support: np.ndarray) -> bool:
     """Whether the nonzeros of each column form one contiguous run."""
-    num_runs = support[0] + (support[1:] > support[:-1]).sum(0)  # of nonzeros, in each column
+    # A run starts at a nonzero in the first row, or at one below a zero.
+    starts_below_zero = support[1:] & ~support[:-1]
+    num_runs = support[0].astype(int) + starts_below_zero.sum(axis=0)
     return bool((num_runs == 1).all())
