@@ -453,8 +453,8 @@ def _ragged(
     (contracted_x, contracted_w), (batch_x, _) = dimensions.dot_dimension_numbers
     has_usual_ranks = x.ndim == 2 and len(view.shape) == 3
     # x contracts its axis 1, and the weight has its groups on axis 0.
-    has_usual_axes = [*contracted_x, *dimensions.rhs_group_dimensions] == [1, 0]
-    has_only_ragged_rows = [*dimensions.lhs_ragged_dimensions, *batch_x] == [0]
+    has_usual_axes = list(contracted_x) == [1] and list(dimensions.rhs_group_dimensions) == [0]
+    has_only_ragged_rows = list(dimensions.lhs_ragged_dimensions) == [0] and not batch_x
     if not (has_usual_ranks and has_usual_axes and has_only_ragged_rows and x.size):
         return None
     rows, slots, group_of_tile = _pad_to_tiles(x, group_sizes)

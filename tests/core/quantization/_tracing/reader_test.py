@@ -130,6 +130,19 @@ def test_whole_numbers_give_what_they_gave(name):
         assert float_share(products) == 0
 
 
+@pytest.mark.slow
+def test_a_ragged_matmul_that_contracts_two_axes_keeps_its_result():
+    axes = jax.lax.RaggedDotDimensionNumbers((((1, 0), (0, 1)), ((), ())), [0], [])
+
+    def function(w, x):
+        ragged = jax.lax.ragged_dot_general(x, w, jnp.array([3, 5]), axes)
+        return ragged + jnp.einsum("ri,iro->o", x, w)[None]
+
+    w, x = whole(6, 8, 4), whole(8, 6, seed=1)
+    network = quantize(function, Policy(((".*", WHOLE[0]),), ((".*", WHOLE[1]),)))
+    np.testing.assert_array_equal(network.apply(w, {}, x), function(w, x))
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(
     "name",
