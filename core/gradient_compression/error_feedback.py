@@ -270,12 +270,12 @@ def _check_compressor_state(compressor: Compressor, state: ErrorFeedbackState) -
     all arrays share, such as (seed, count), and would not line up with the remaining arrays.
     """
     is_frozen = frozen.find(state.residual)  # one flag per compressed array
-    memory = state.memory
+    memory: Any = state.memory
     may_be_per_array = type(memory) is tuple and len(memory) == len(is_frozen)
     if not may_be_per_array or not any(is_frozen):
         return
     # The lengths may agree by chance. A shared state keeps its length when there are no arrays.
-    memory_without_arrays = jax.eval_shape(lambda: compressor.init([], []))
+    memory_without_arrays: Any = jax.eval_shape(lambda: compressor.init([], []))
     if len(memory_without_arrays) != len(memory):
         raise TypeError("a compressor with one state per array must keep a list, got a tuple.")
 

@@ -98,7 +98,7 @@ def _wrap(method: Method, run: Runner) -> Callable[..., Any]:
 def _make_metaclass(base: type) -> type:
     """Returns a metaclass whose classes are pickled as the call that made them, not by name."""
 
-    def reduce_class(kind: type) -> tuple[Any, tuple[Any, ...]]:
+    def reduce_class(kind: Any) -> tuple[Any, tuple[Any, ...]]:
         factory, *arguments = vars(kind)[_ORIGIN]  # stored by `subclass`
         return factory, tuple(arguments)
 
