@@ -105,4 +105,7 @@ class DropoutSearch:
 def _name_operation(equation: JaxprEqn) -> str:
     """Returns the name of a primitive; for `jax.random.bernoulli` or `jnp.where`, of their call."""
     name = equation.primitive.name
-    return equation.params["name"] if name == "jit" else name
+    # Other calls stay "jit", since a user's function may have the name of a primitive.
+    if name == "jit" and equation.params["name"] in ("_bernoulli", "_where"):
+        return equation.params["name"]
+    return name

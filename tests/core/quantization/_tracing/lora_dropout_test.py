@@ -59,6 +59,17 @@ def test_each_spelling_of_dropout_is_exported(form, dropout):
     assert_close(gossamer.round_weights(network, PARAMS)["w"], SERVED)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["mul", "sub", "div"])
+def test_a_jitted_function_may_have_the_name_of_a_primitive(name):
+    def gate(y, x, shift):
+        return y * x + shift
+
+    gate.__name__ = name
+    network = gossamer.quantize(lambda w, x: jax.jit(gate)(x @ w, x, x), gossamer.q4_0())
+    assert_close(network(PARAMS["w"], X), gate(X @ by_gguf(PARAMS["w"]), X, X))
+
+
 def differentiate(apply, params):
     def run(params, x):
         y, pull_back = jax.vjp(apply, params, x)
