@@ -239,8 +239,8 @@ class StandaloneModel(PretrainedNetwork):
 
     @functools.cached_property
     def _programs(self) -> compiled.ProgramCache:
-        # The compiled code depends on both of these, so they are part of the cache key.
         """This model's compiled functions, cached on disk so that later processes start fast."""
+        # The compiled code depends on both of these, so they are part of the cache key.
         graph_digest = hashlib.sha256(self._description).hexdigest()
         has_native_kernels = calls.register()
         variant = f"{graph_digest} {has_native_kernels}"
