@@ -307,11 +307,12 @@ def fake_quantize_inputs(
     smoothing, rotation = _choose(stored, matrices).smoothing, stored.rotation
     padded = widen(x, rows, stored.codes.shape[-2])
     rotated = smooth_and_rotate(padded, smoothing, rotation, dtype)
-    if quantizer.blocks == CHANNEL:  # one scale per token; quantizers want those on the last axis
+    if quantizer.blocks == CHANNEL:
+        # Such a quantizer has a scale for each column. Inputs need one for each token, or row.
         quantized = quantizer.apply(clips, rotated.mT).mT
     else:
         quantized = quantizer.apply(clips, rotated)
-    if smoothing is not None:
+    if smoothing is not None:  # Without it, the inputs were not rotated either.
         # Undo the rotation and the smoothing; H H is `rotation` times the identity.
         quantized = rotate(quantized, rotation) / (rotation * smoothing[..., None, :])
         # Inputs whose weights were all zero keep their exact values. Dividing by their tiny

@@ -327,6 +327,7 @@ def _round_to_grid(
         packs: whether to bit-pack the result.
     """
     assert start.layout is not None
+    # The mark tells optimizers such as Muon which matrices [..., in, out] the parameter holds.
     weight_rows = mark_matrices(start.layout.arrange(weight))
     # Restore the rows that are not trained: the padding, and those of unused inputs.
     matrices = jnp.concatenate([weight_rows, fixed_rows.padding], axis=-2)
@@ -342,10 +343,12 @@ def _round_to_grid(
     source = jax.lax.stop_gradient(matrices) if packs else matrices
     rotated = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
-    # A weight without smoothing keeps its range, which a policy's clips have set.
+    # Training can move a rotated weight beyond its levels, so its scales grow with it. A weight
+    # that is not rotated (no smoothing) keeps the range that a policy's clips have set.
     if start.smoothing is not None and start.edition.widens_levels:
         scale = _grow_scales(scale, jax.lax.stop_gradient(rotated), high * step_sizes)
-    spacings = dequantize(start.codes.replace(step_sizes, scale))  # step * scale, between levels
+    # The distance between two levels is step * scale; `dequantize` broadcasts that product.
+    spacings = dequantize(start.codes.replace(step_sizes, scale))
     clipped_get_gradients, errors_train_scale = True, False
     codes = round_clip(rotated, spacings, low, high, clipped_get_gradients, errors_train_scale)
     if isinstance(start, StoredInFormat):  # The levels of 4-bit floats are not evenly spaced.

@@ -220,13 +220,14 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
         >>> nn.Dense(32).apply(rounded, x).shape
         (2, 32)
     """
-    # A model whose own layers apply a named policy has its own packed form.
+    # The papers' models quantize in their own layers, by a policy such as "int4_bac". They have
+    # their own packed form, which only needs dequantizing.
     if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
         variables = {name: x for name, x in packed_by_layers.params.items() if name != CLIPS}
         return variables | {"params": dequantize_tree(variables["params"])}
     function, params = _collect_trained_weights(model, params, clips)
     _check_has_quantized_weights(params)
-    warn_of_split_groups(params)
+    warn_of_split_groups(params)  # The converters need whole groups of 32 inputs per scale.
     floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
     if isinstance(function, ModuleFunction):
         return function.library.copy_in_float(function.module, floats)
