@@ -233,7 +233,7 @@ def experts(draw):
 
 
 def routed(draw):
-    """Experts in one matrix, and their router. Its gates are continuous, unlike most."""
+    """Experts in one matrix, and their router. Its gates are smooth, unlike most."""
     router = draw.add(
         "router", draw.generator.normal(0, draw.width**-0.5, (draw.width, NUM_ROUTED))
     )
@@ -243,8 +243,11 @@ def routed(draw):
     kernels.restore, kernels.router = lambda xp, stored: stored.reshape(shape), router
 
     def layer(params, x, ids):
-        scores = x @ params[router]
-        gates = jax.nn.relu(scores - lax.top_k(scores, 9)[0][..., -1:])
+        scores = jax.nn.standardize(x) @ params[router]  # or stacked layers would cube errors
+        # Quantized inputs may swap two nearly tied experts, which must not make a gradient jump.
+        threshold = lax.stop_gradient(lax.top_k(scores, 9)[0][..., -1:])
+        margins = jax.nn.relu(scores - threshold)
+        gates = margins * jnp.tanh(margins)
         outputs = jnp.einsum("btd,edf->btef", x, kernels(params))
         return resize(jnp.einsum("bte,btef->btf", gates, outputs), x.shape) / 3
 
