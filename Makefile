@@ -41,8 +41,9 @@ test: .venv/.test
 test-slow: .venv/.develop
 	@$(PYTEST) -m "slow and not release" $(ARGS)
 
+# The generated cases get fixed seeds here, so that a failure in CI can be repeated.
 test-share: .venv/.develop $(if $(filter Linux,$(shell uname)),.venv/.cuda)
-	@$(PYTEST) --share $(COMMIT) $(ARGS)
+	@GOSSAMER_FIRST_SEED=1000000 $(PYTEST) --share $(COMMIT) $(ARGS)
 
 test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
 	@$(PYTEST) -m release --hypothesis-profile=random $(ARGS)

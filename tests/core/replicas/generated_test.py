@@ -1,7 +1,7 @@
 """Randomly drawn optax chains train as their NumPy references do, or are refused with a remedy.
 
 GOSSAMER_CHAINS=2000 with ``-m release`` checks that many fresh chains. Each prints its seed, and
-GOSSAMER_CHAIN_SEED makes the fresh chains count up from a given seed, to repeat a failure.
+GOSSAMER_FIRST_SEED makes the fresh chains count up from a given seed, to repeat a failure.
 """
 
 import os
@@ -51,5 +51,5 @@ def test_a_guard_after_a_mean_takes_an_injected_learning_rate(exchange, fresh_lo
 @pytest.mark.release
 @pytest.mark.parametrize("number", range(NUM_FRESH))
 def test_a_fresh_chain_follows_its_reference(number, fresh_log):
-    first_seed = os.environ.get("GOSSAMER_CHAIN_SEED")
+    first_seed = os.environ.get("GOSSAMER_FIRST_SEED")
     check(int(first_seed) + number if first_seed else secrets.randbits(48), fresh_log)
