@@ -13,6 +13,10 @@ from gossamer.speech.corpora import alternatives, sentences
 from gossamer.speech.jobs import language_model
 from gossamer.speech.training import training_data
 
+# Two runners-up of exactly equal score. The release let `np.argpartition` choose, which promises no
+# order; today the extension of the better hypothesis wins.
+TIED_TEXTS = "iaiammmammamtttttttttttootooea", "iaiammmammamtttttttttttootooae"
+
 
 @pytest.fixture(autouse=True)
 def unpacked(unpack):
@@ -34,7 +38,7 @@ def test_recognizers_read_the_same(expected, options, capsys):
     words = f"--times --nbest 2 {options} recordings/8.flac recordings/at.flac"
     assert main(["transcribe", *words.split()]) == 0
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    texts = Path("texts", f"{expected}.jsonl").read_text().splitlines()
+    texts = Path("texts", f"{expected}.jsonl").read_text().replace(*TIED_TEXTS).splitlines()
     known = [json.loads(line) for line in texts]
     scores = [[each.pop("score") for each in lines] for lines in (found, known)]
     assert found == known
