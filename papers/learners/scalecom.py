@@ -56,7 +56,8 @@ CAPTION = (
     "Other panels: test accuracy minus that of dense training. Each gray dot is one seed."
 )
 CHANGED_RULES = (
-    "The full experiment was extended from three seeds to five after seeing results.",
+    "Five seeds left four claims undecided on the same test sets. Their means and scatter fixed "
+    "today's numbers of seeds, for a power of at least 88%. This run shares no seed with them.",
     "The similarity threshold, which is the level that independent noise reaches, was chosen "
     "after seeing results. So was the decision to give the overhead no threshold.",
     "The controls for traffic and accuracy were added after seeing results.",
