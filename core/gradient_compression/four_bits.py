@@ -79,7 +79,8 @@ def _exchange(blocks: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
     padded = jnp.pad(blocks, [(0, -len(blocks) % num_learners), (0, 0)])
     messages = _encode(padded.reshape(num_learners, -1, BLOCK))  # one chunk per replica
     # Phase 1: receive this replica's chunk from every replica, and average the chunks.
-    chunk_mean = decode(jax.lax.all_to_all(messages, axis_name, 0, 0)).mean(axis=0)
+    received = collectives.keep_received(jax.lax.all_to_all(messages, axis_name, 0, 0))
+    chunk_mean = decode(received).mean(axis=0)
     # Phase 2: quantize that average, and send it to all replicas.
     quantized_mean = _encode(chunk_mean)
     means = decode(collectives.all_gather(quantized_mean, axis_name))

@@ -19,6 +19,7 @@ A replica is one data-parallel worker. Simulated replicas are those of ``jax.vma
 import jax
 import jax.numpy as jnp
 
+from ..jax_tools import accelerators
 from . import shared_devices, surroundings
 
 # About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
@@ -60,7 +61,7 @@ def psum(x: jax.Array, axis_name: str) -> jax.Array:
 def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
     """Gathers the arrays of all replicas, [num_replicas, ...], as ``jax.lax.all_gather`` does."""
     if not use_gloo(axis_name):
-        return jax.lax.all_gather(x, axis_name)
+        return keep_received(jax.lax.all_gather(x, axis_name))
     if jax.lax.axis_size(axis_name) == 2:  # One swap is enough; then order the arrays by replica.
         other = receive(x, (1, 0), axis_name)
         is_first = jax.lax.axis_index(axis_name) == 0
@@ -82,6 +83,16 @@ def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array
     ):
         return _swap(x, sources, axis_name)
     return jax.lax.ppermute(x, axis_name, [(source, i) for i, source in enumerate(sources)])
+
+
+def keep_received(message: jax.Array) -> jax.Array:
+    """Returns a collective's result, and keeps a GPU from receiving it twice.
+
+    Short of memory, XLA recomputes an array for its second reader, even if that repeats a
+    collective over a slow link. Here the only reader is a barrier, which XLA cannot repeat.
+    """
+    is_on_gpu = accelerators.find_platform() == "gpu"
+    return jax.lax.optimization_barrier(message) if is_on_gpu else message
 
 
 def _may_replace_collectives(axis_name: str) -> bool:

@@ -11,6 +11,8 @@ import pytest
 import gossamer
 from gossamer.core import learners
 from gossamer.core.gossip import gossip, mixing, topology
+from gossamer.core.gradient_compression import four_bits, one_bit
+from gossamer.core.jax_tools import accelerators
 from gossamer.core.replicas import collectives, surroundings
 
 
@@ -102,3 +104,19 @@ def test_checked_types_and_single_processes_keep_the_collectives_of_jax(monkeypa
     mesh = learners.learner_sharding(8).mesh
     checked = jax.shard_map(total, mesh=mesh, in_specs=jax.P("learner"), out_specs=jax.P())
     np.testing.assert_array_equal(jax.jit(checked)(x), [[8, 8, 8]])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap"])
+@pytest.mark.parametrize("exchange", [four_bits.mean_of_vector, one_bit.mean_of_vector])
+def test_a_gpu_keeps_each_received_message(exchange, engine, monkeypatch):
+    x = np.random.default_rng(0).standard_normal((4, 512), np.float32)
+
+    def run_on(platform):
+        monkeypatch.setattr(accelerators, "find_platform", lambda: platform)
+        mean = learners.parallelize(lambda x: exchange(x, "learner"), len(x), engine=engine)
+        return mean(x), str(jax.make_jaxpr(mean)(x)).count("optimization_barrier")
+
+    (expected, on_cpu), (results, on_gpu) = run_on("cpu"), run_on("gpu")
+    np.testing.assert_allclose(results, expected, atol=1e-6)
+    assert (on_cpu, on_gpu) == (0, 2)  # after the all-to-all, and after the all-gather
