@@ -51,8 +51,8 @@ def _exchange(blocks: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
     is_own = (jnp.arange(num_replicas) == jax.lax.axis_index(axis_name))[:, None, None]
 
     messages = _encode(parts)
-    received = decode(collectives.keep_received(jax.lax.all_to_all(messages, axis_name, 0, 0)))
-    own_mean = jnp.where(is_own, parts, received).mean(axis=0)
+    received = collectives.keep_received(jax.lax.all_to_all(messages, axis_name, 0, 0))
+    own_mean = jnp.where(is_own, parts, decode(received)).mean(axis=0)
     answer = _encode(own_mean)
     means = decode(collectives.all_gather(answer, axis_name))
 

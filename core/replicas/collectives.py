@@ -10,7 +10,8 @@ The second sends the bytes of a ring. Large arrays stay on the ring, because glo
 in both directions at once only in an all-reduce: elsewhere, the notice that a replica is ready to
 receive waits behind what it is sending. For the same reason two peers swap arrays by an all-reduce.
 
-Simulated replicas, devices of one process, GPUs and TPUs get the collectives of JAX unchanged.
+Simulated replicas, devices of one process, GPUs and TPUs get the collectives of JAX. On GPUs,
+`keep_received` also stops the compiler from repeating an all-gather.
 
 A replica is one data-parallel worker. Simulated replicas are those of ``jax.vmap``.
 `shared_devices` runs several replicas on each device, along its `LOCAL_AXIS`.
