@@ -176,12 +176,15 @@ class _Lease(abc.ABC):
         self._numbers = itertools.count()
         # `_left` is set when the context exits, which stops the renewing thread.
         self._mutex, self._left = threading.Lock(), threading.Event()
-        self._renewed_time: float | None = None  # None while there is no lease
+        # When the last renewal began, or None while there is no lease. The time of its end would
+        # make the lease look fresh to a holder that froze during the renewal and was replaced.
+        self._renewed_time: float | None = None
         self._is_lost = False
 
     def __enter__(self) -> "_Lease":
+        start_time = time.time()
         if self._acquire():
-            self._renewed_time = time.time()
+            self._renewed_time = start_time
             threading.Thread(target=self._keep_renewing, name="lease", daemon=True).start()
         return self
 
@@ -214,6 +217,7 @@ class _Lease(abc.ABC):
         with self._mutex:
             if self._renewed_time is None or self._is_lost:
                 return
+            start_time = time.time()
             try:
                 self._is_lost = not self._compare_and_renew(renews)
             except FileNotFoundError:
@@ -225,7 +229,7 @@ class _Lease(abc.ABC):
                 pass
             else:
                 if renews:
-                    self._renewed_time = time.time()
+                    self._renewed_time = start_time
 
     def _next_content(self) -> bytes:
         return b"%s %d\n" % (self._token, next(self._numbers))

@@ -207,6 +207,27 @@ with Checkpointer("gs://models/run") as checkpointer:
 """
 
 
+def start_old_writer():
+    variables = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
+    command = [sys.executable, "-c", OLD_WRITER]
+    return subprocess.Popen(command, env=variables, stderr=subprocess.PIPE, text=True)
+
+
+def check_takeover(bucket, old_writer, wake_server=lambda: None):
+    """Trains while the old writer is frozen, and checks that it stops when it wakes."""
+    try:
+        faults_test.wait_until_frozen(old_writer)
+        assert train(150) == 100
+        wake_server()
+        old_writer.send_signal(signal.SIGCONT)
+        errors = old_writer.communicate(timeout=300)[1]
+    finally:
+        old_writer.kill()
+    assert train(300) == 150
+    assert bucket.list_entries("run") == ["150", "300"]
+    assert "has taken this folder over" in errors
+
+
 @pytest.mark.parametrize(
     ("ending", "occurrence"),
     [("_gossamer_process_0", 1), ("/manifest.ocdbt", 1), (locks.WRITER_LOCK, 3)],
@@ -225,16 +246,21 @@ def test_a_writer_that_wakes_after_a_takeover_publishes_nothing(bucket, ending, 
 
     train(100)
     bucket.intercept = freeze
-    command = [sys.executable, "-c", OLD_WRITER]
-    variables = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
-    with subprocess.Popen(command, env=variables, stderr=subprocess.PIPE, text=True) as old_writer:
-        try:
-            faults_test.wait_until_frozen(old_writer)
-            assert train(150) == 100
-            has_woken.set()
-            old_writer.send_signal(signal.SIGCONT)
-            assert "has taken this folder over" in old_writer.communicate(timeout=300)[1]
-        finally:
-            old_writer.kill()
-    assert train(300) == 150
-    assert bucket.list_entries("run") == ["150", "300"]
+    with start_old_writer() as old_writer:
+        check_takeover(bucket, old_writer, wake_server=has_woken.set)
+
+
+def test_a_renewal_that_is_confirmed_after_a_takeover_does_not_count(bucket, monkeypatch):
+    put, leases = bucket.put, []
+
+    def freeze_before_the_answer(name, content):
+        if name.endswith(locks.WRITER_LOCK):
+            leases.append(content)
+            if len(leases) == 3:
+                old_writer.send_signal(signal.SIGSTOP)
+        return put(name, content)
+
+    train(100)
+    monkeypatch.setattr(bucket, "put", freeze_before_the_answer)
+    with start_old_writer() as old_writer:
+        check_takeover(bucket, old_writer)
