@@ -3,8 +3,9 @@
 The header is the first line that names the required columns, in any letter case; titles and
 comments may stand above it. The separator is whichever of tab, comma and semicolon yields those
 names. Cells may be quoted, as by the module `csv`; between tabs, a quote that does not close at the
-end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@`` is
-dropped. `table_source` has the formats, `text_file` the encodings.
+end of its cell is literal, and a file that can be read both ways is refused. An apostrophe that
+escapes a leading ``=``, ``+``, ``-`` or ``@`` is dropped. `table_source` has the formats,
+`text_file` the encodings.
 
 Texts may begin with ``#``, so below the header a comment begins with ``#`` and a space, and has no
 separators but the commas of a sentence. Every line that is left out is named on standard error.
@@ -16,18 +17,17 @@ data; see `TableRules`. `required` has the accepted names of each required colum
 ValueError for a list of faults (line number, problem), unless the list is empty.
 """
 
-import csv
 import dataclasses
 import io
 import itertools
 import os
-import re
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ..guards import limits, texts
-from . import table_source
+from . import _table_records, table_source
+from ._table_records import COMMENT
 from .table_rules import CURRENT_RULES, TableRules
 from .table_source import Row
 from .text_file import name_lines, tell
@@ -38,7 +38,6 @@ SEPARATORS = ("\t", ",", ";")
 # Lines that are searched for the header. Exports have a few above it; further down, a line with
 # the names of columns is more likely a text.
 _HEADER_LINES = 50
-_COMMENT = re.compile(r"#+(\s|$)")  # unlike a hashtag or "#1"
 
 Names = Sequence[Collection[str]]  # for each required column the names that it may have, folded
 
@@ -269,7 +268,7 @@ def _find_header(
     if not matches:
         return None
     header = matches[0]
-    if _COMMENT.match(header.text):
+    if COMMENT.match(header.text):
         # "# text,label" may merely describe the columns. Prefer a real header after the comments.
         first_uncommented = next((line for line in top if not line.text.startswith("#")), None)
         if first_uncommented in matches:
@@ -308,7 +307,7 @@ def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_C
             )
         else:  # A workbook's row has only cells.
             cells, is_sentence = line.cells, False
-        is_title = is_sentence or _COMMENT.match(cells[0])
+        is_title = is_sentence or COMMENT.match(cells[0])
         if not is_title and _count_filled(cells) >= _count_filled(header.cells):
             rows.append(line)
     return rows[::-1]
@@ -341,15 +340,17 @@ def _read_rows(
     rows, comment_lines, ambiguous_lines, faults = [], [], [], []
     # Where the header has a space after each separator, a row looks like a sentence too.
     sentences_stand_out = rules.knows_comments and not _is_prose(header.text, header.separator)
-    for number, raw_cells in _split_body(path, body, header, rules):
+    is_quoted = header.text.startswith('"')
+    layout = _table_records.Layout(header.number + 1, header.separator, width, is_quoted)
+    for number, raw_cells in _table_records.split_body(path, body, layout, rules):
         cells = [cell.strip() for cell in raw_cells]
         if not any(cells):
             continue
-        fits = len(cells) >= width and not any(cells[width:])  # Empty surplus cells are harmless.
+        fits = _table_records.fits(cells, width)
         if _is_comment(raw_cells, fits=fits, sentences_stand_out=sentences_stand_out):
             comment_lines.append(number)
         elif fits:
-            if _COMMENT.match(cells[0]) and any(cells[1:]):  # such as "# 1 hit,positive"
+            if COMMENT.match(cells[0]) and any(cells[1:]):  # such as "# 1 hit,positive"
                 ambiguous_lines.append(number)
             if rules.drops_apostrophes:  # "'=1" becomes "=1".
                 cells = [texts.read_cell(cell) for cell in cells]
@@ -376,7 +377,7 @@ def _is_comment(raw_cells: list[str], *, fits: bool, sentences_stand_out: bool) 
         sentences_stand_out: whether a space after each separator shows that a line is no row.
     """
     first_cell, later_cells = raw_cells[0], raw_cells[1:]
-    if not _COMMENT.match(first_cell.strip()):
+    if not COMMENT.match(first_cell.strip()):
         return False
     # A space follows the commas of a sentence, but seldom those between cells.
     is_sentence = all(not cell or cell.startswith(" ") for cell in later_cells)
@@ -386,65 +387,6 @@ def _is_comment(raw_cells: list[str], *, fits: bool, sentences_stand_out: bool) 
         return True
     # The sentence's own commas may have made it fit.
     return sentences_stand_out and any(cell.strip() for cell in later_cells)
-
-
-def _split_body(
-    path: str | os.PathLike[str], body: str, header: _Candidate, rules: TableRules
-) -> Iterable[Row]:
-    """Splits `body`, the text below the header, into (line number, cells).
-
-    A record with line breaks inside quotes has the number of its first line.
-    """
-    first_number, width = header.number + 1, len(header.cells)
-    if header.separator != "\t":
-        return _split_quoted(path, body, header.separator, first_number)
-    if not rules.reads_quotes:
-        # In release 0.1.0, quotes are ordinary characters, and rows are padded or cut to fit.
-        split = (line.split("\t") for line in body.split("\n"))
-        fitted = ((cells + [""] * width)[:width] for cells in split)
-        return enumerate(fitted, start=first_number)
-    # TSV files seldom escape their quotes, which a CSV parser would reject. So split at every tab,
-    # unless that seems to cut through a quoted cell.
-    lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
-    if _needs_csv_parser(lines, width):
-        return _split_quoted(path, body, header.separator, first_number)
-    return enumerate(lines, start=first_number)
-
-
-def _needs_csv_parser(lines: list[list[str]], width: int) -> bool:
-    """Whether TSV lines, split at every tab, suggest tabs or line breaks within quoted cells.
-
-    The sign of that is a line without the header's `width` cells, unless it is blank or a comment.
-    """
-    misfits = [cells for cells in lines if len(cells) != width and any(cells)]
-    if not misfits:
-        return False
-    are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in misfits)
-    # Splitting has removed the quotes around whole cells. If one is left open, what looks like a
-    # comment may be a line of a quoted text.
-    has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)
-    return has_open_quotes or not are_comments
-
-
-def _split_quoted(
-    path: str | os.PathLike[str], body: str, separator: str, first: int
-) -> Iterator[Row]:
-    """Parses CSV into (line number, cells); `first` is the number of `body`'s first line."""
-    # The limit on a cell's length is global to the process, so it is only ever raised.
-    csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))
-    records = csv.reader(io.StringIO(body, newline=""), delimiter=separator, strict=True)
-    number = first
-    try:
-        for cells in records:
-            yield number, cells
-            number = first + records.line_num
-    except csv.Error as error:
-        if "field limit" in str(error):
-            raise limits.long_line(path, number) from None
-        raise ValueError(
-            f"{path}, line {number}: has a quotation mark within a cell; write it twice there, and "
-            "put the cell in quotes."
-        ) from None
 
 
 def _without_repeated_headers(

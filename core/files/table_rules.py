@@ -124,6 +124,14 @@ class TableRules(enum.IntEnum):
         """
         return self >= TableRules.V0_12
 
+    @property
+    def checks_quoted_lines(self) -> bool:
+        """Whether quotes may enclose a line break also where each line could be a row of its own.
+
+        Otherwise such lines of a table with tabs, or with one column, are always rows.
+        """
+        return self >= TableRules.V0_12
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

@@ -130,11 +130,12 @@ def write_table(
 
     Text that a spreadsheet would take for a formula gets an apostrophe, which `table_file` drops.
     """
-    lines = []
-    for row in rows:
-        cells = (f"{value:.6g}" if isinstance(value, float) else value for value in row)
-        lines.append(f"{texts.format_row(cells, separator)}\r\n")
-    write_text(path, "".join(lines))
+    table = [[f"{cell:.6g}" if isinstance(cell, float) else cell for cell in row] for row in rows]
+    lines = [texts.format_row(row, separator) for row in table]
+    if separator == "\t" and any("\n" in line or "\r" in line for line in lines):
+        # Between tabs, the lines of a cell may look like rows. A quoted header rules that out.
+        lines[0] = texts.format_row(table[0], separator, quote_all=True)
+    write_text(path, "".join(f"{line}\r\n" for line in lines))
 
 
 def reason(error: Exception) -> str:

@@ -45,8 +45,10 @@ def as_json(content: Any) -> str:
     return _UNPRINTABLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
-def format_row(cells: Iterable[Any], separator: str) -> str:
+def format_row(cells: Iterable[Any], separator: str, *, quote_all: bool = False) -> str:
     """A CSV row without line ending; cells that look like formulas get a leading apostrophe.
+
+    Only cells that need it are quoted, unless `quote_all` is set.
 
     Example:
         >>> from gossamer.core.guards.texts import format_row
@@ -54,7 +56,8 @@ def format_row(cells: Iterable[Any], separator: str) -> str:
         '=1+1,-2,"a, b"
     """
     line = io.StringIO()
-    csv.writer(line, delimiter=separator).writerow(map(_write_cell, cells))
+    quoting = csv.QUOTE_ALL if quote_all else csv.QUOTE_MINIMAL
+    csv.writer(line, delimiter=separator, quoting=quoting).writerow(map(_write_cell, cells))
     return line.getvalue().removesuffix("\r\n")
 
 

@@ -75,6 +75,12 @@ def test_comments_and_repeated_headers_stay_rows_for_0_3_0():
     assert cells_of("a.csv", CURRENT_RULES) == [{"id": "1", "text": "good"}]
 
 
+def test_the_lines_of_a_quoted_cell_stay_rows_for_0_11_0():
+    Path("a.csv").write_text('text\n"one\ntwo"\n')
+    assert cells_of("a.csv", TableRules.V0_11) == [{"text": '"one'}, {"text": 'two"'}]
+    assert cells_of("a.csv", CURRENT_RULES) == [{"text": "one\ntwo"}]
+
+
 @pytest.mark.slow
 def test_the_first_sheet_stays_that_of_0_3_0_though_hidden():
     book = openpyxl.Workbook()

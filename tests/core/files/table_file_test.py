@@ -35,6 +35,38 @@ def test_quotation_marks_in_texts_stay(tmp_path):
     assert texts == ['"I came', '"I saw" he said', 'I won"', "All"]
 
 
+def read_texts(path, content):
+    path.write_text(content)
+    return [line.cells["text"] for line in table_file.read(path, ["text"])]
+
+
+@pytest.mark.parametrize("more", ["", "# a comment\n", 'a surplus 5" tab\tb\t\n'])
+def test_lines_that_may_be_one_row_or_two_are_refused_and_both_remedies_work(tmp_path, more):
+    path = tmp_path / "a.tsv"
+    with pytest.raises(ValueError, match=r"line 2: .*one row or several.*header.*twice"):
+        read_texts(path, f'text\tlabel\n"I came\ta\nI won"\tb\n{more}')
+    one_row = read_texts(path, f'"text"\t"label"\n"I came\ta\nI won"\tb\n{more}')
+    assert one_row[0] == "I came\ta\nI won"
+    two_rows = read_texts(path, f'text\tlabel\n"""I came"\ta\nI won"\tb\n{more}')
+    assert two_rows[:2] == ['"I came', 'I won"']
+
+
+@pytest.mark.parametrize(
+    ("content", "texts"),
+    [
+        ('text\n"one\ntwo"\nthree, four\n', ["one\ntwo", "three, four"]),
+        ('text\n"one\nsaid "two"\n', ['"one', 'said "two"']),
+        ('label\ttext\na\t"one\n"\n', ["one"]),
+        ('label\ttext\na\t"one\n""\n\ttwo"\n', ['one\n"\n\ttwo']),
+        ('text\tlabel\n"a\tb\nc"\td\n"e\nf"\tg\n', ["a\tb\nc", "e\nf"]),
+        ('text\tlabel\n"a\tb\nc"\td\na 5" disk\te\n', ['"a', 'c"', 'a 5" disk']),
+        ('label\ttext\na\t"one\nb"\ttwo\n', ['"one', "two"]),
+    ],
+)
+def test_the_rest_of_a_table_shows_whether_quotes_enclose_line_breaks(tmp_path, content, texts):
+    assert read_texts(tmp_path / "a", content) == texts
+
+
 def test_texts_may_be_long(tmp_path):
     path, long = tmp_path / "a.csv", "many, words " * 20_000
     path.write_text(f'text,label\n"{long}",a\n')

@@ -42,6 +42,7 @@ def test_cells_are_no_formulas_and_come_back(tmp_path, separator):
     @hypothesis.settings(database=None, derandomize=True)
     @hypothesis.given(st.lists(st.tuples(cell, cell), min_size=1, max_size=3))
     @hypothesis.example([("=1+1", "@SUM(1)"), ("'=1", "+1"), ("-1", "- a")])
+    @hypothesis.example([("1\t1\n1", "1"), ("1\t\n1", "1")])  # Each line looks like a row.
     def check(rows):
         whole_file.write_table(tmp_path / "a", [("text", "label"), *rows], separator=separator)
         with open(tmp_path / "a", newline="") as file:
