@@ -112,9 +112,15 @@ def test_checked_types_and_single_processes_keep_the_collectives_of_jax(monkeypa
 def test_a_gpu_keeps_each_received_message(exchange, engine, monkeypatch):
     x = np.random.default_rng(0).standard_normal((4, 512), np.float32)
 
+    def map_rows(function):
+        if engine != "shard_map":
+            return getattr(jax, engine)(function, axis_name="learner")
+        mesh, rows = jax.sharding.Mesh(jax.devices()[: len(x)], ("learner",)), jax.P("learner")
+        return jax.jit(jax.shard_map(jax.vmap(function), mesh=mesh, in_specs=rows, out_specs=rows))
+
     def run_on(platform):
         monkeypatch.setattr(accelerators, "find_platform", lambda: platform)
-        mean = learners.parallelize(lambda x: exchange(x, "learner"), len(x), engine=engine)
+        mean = map_rows(lambda row: exchange(row, "learner"))
         return mean(x), str(jax.make_jaxpr(mean)(x)).count("optimization_barrier")
 
     (expected, on_cpu), (results, on_gpu) = run_on("cpu"), run_on("gpu")
