@@ -66,11 +66,14 @@ ARRAYS = st.tuples(
 @pytest.mark.release
 @hypothesis.settings(max_examples=60, derandomize=True)
 @hypothesis.given(st.lists(ARRAYS, min_size=1, max_size=4), st.sampled_from([4, 32]))
+@hypothesis.example([("weights", 1e-6, 5200, np.float32)], 4)  # Few others go in four bits.
 def test_every_array_reaches_its_mean_and_keeps_its_constants_and_its_sign(arrays, bits):
     generator = np.random.default_rng(0)
     pairs = [draw_pair(*array, generator) for array in arrays]
     peers = Pair(*zip(*pairs, strict=True), bits=bits)
-    for number in range(16):
+    # A peer's grid at most halves with each of its offers, so twelve offers each take the largest
+    # error from a quarter of the scale to about 1e-4 of it.
+    for number in range(24):
         peers.exchange(number % 2)
         for pair, (kind, *_), *now in zip(pairs, arrays, *peers.lists, strict=True):
             now, is_constant = np.stack(now), pair[0] == pair[1]
