@@ -11,6 +11,7 @@ import importlib.metadata
 import importlib.util
 import os
 import secrets
+import signal
 import site
 import socket
 import sys
@@ -125,7 +126,9 @@ def _shielded_processes() -> Iterator[None]:
     def start_shielded(*arguments: Any, **options: Any) -> Any:
         with interruption.shield_children():
             process = popen(*arguments, start_new_session=True, **options)
-        process.terminate = process.kill  # Ray's shutdown would wait a second for each, and kill.
+        # Ray's shutdown would wait a second for each, and kill it. Its group goes too: an agent
+        # that outlives its raylet spends a minute on reporting that to the dead cluster.
+        process.terminate = functools.partial(os.killpg, process.pid, signal.SIGKILL)
         return process
 
     services["ConsolePopen"] = start_shielded

@@ -108,6 +108,31 @@ def test_a_temporary_cluster_keeps_to_itself(tmp_path):
     assert list(home.iterdir()) == []
 
 
+STUCK_AGENTS = """
+import psutil
+from gossamer.core.asynchrony import _ray_cluster
+
+with _ray_cluster.cluster(1):
+    (raylet,) = (child for child in psutil.Process().children() if child.name() == "raylet")
+    agents = [child for child in raylet.children() if "agent" in "".join(child.cmdline()).lower()]
+    assert agents
+    for agent in agents:
+        agent.suspend()  # like one that tries to tell the dead cluster of its raylet's end
+_, alive = psutil.wait_procs(agents, timeout=30)
+left = [agent for agent in alive if agent.status() != psutil.STATUS_ZOMBIE]
+for agent in left:
+    agent.kill()
+assert not left
+"""
+
+
+@pytest.mark.release
+@pytest.mark.skipif(sys.platform != "linux", reason="Elsewhere Ray ends its processes itself.")
+def test_a_temporary_cluster_takes_its_agents_with_it():
+    variables = os.environ | {"RAY_ADDRESS": ""}
+    subprocess.run([sys.executable, "-c", STUCK_AGENTS], env=variables, timeout=300, check=True)
+
+
 HEAD = """
 import os, pathlib, sys, time
 import ray
