@@ -64,7 +64,9 @@ def test_q4_0_beats_plain_gptq():
     kind = gguf.GGMLQuantizationType.Q4_0
     scales = gguf.quantize(WEIGHT.T.copy(), kind).reshape(64, 4, 18)[..., :2].copy().view("f2")
     steps, rows = np.float32(scales[..., 0].T).repeat(32, 0), np.concatenate(BATCHES)
-    codes, _ = gptq.round_rows(WEIGHT, jnp.asarray(steps), (-8, 7), *gptq.factorize(rows.T @ rows))
+    # Undamped, its condition number is 2e8, too much for float32. This damping suits GPTQ best.
+    hessian = rows.T @ rows + 1e-4 * np.sum(rows**2) / 128 * np.eye(128, dtype=np.float32)
+    codes, _ = gptq.round_rows(WEIGHT, jnp.asarray(steps), (-8, 7), *gptq.factorize(hessian))
     ours = {"w": decode(gossamer.quantized_weights(small)["w"])}
     assert error(dense, ours, {"w": WEIGHT}) < error(dense, {"w": codes * steps}, {"w": WEIGHT})
 
