@@ -177,11 +177,11 @@ print(f"{sent:,} bytes per step, where dense training sends {dense:,}")
 """
 
 
-def run_as_typed(command, folder):
+def run_as_typed(command, folder, timeout=1500):
     """Runs a command in a shell, with this environment activated, and returns its output."""
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     options = {"cwd": folder, "env": os.environ | {"PATH": path}, "text": True}
-    return subprocess.check_output(command, shell=True, timeout=1500, **options)
+    return subprocess.check_output(command, shell=True, timeout=timeout, **options)
 
 
 def test_the_front_page_says_how_to_run_each_program_and_activates_the_environment():
@@ -210,17 +210,24 @@ def test_the_testing_guides_test_passes_in_a_file_of_its_own(tmp_path):
 
 # CI runs `make test` itself, and the installations need a package index.
 NOT_RUN = "make test", "source ", "pip install"
+# The speech example trains for up to half an hour, too long for a share of CI, in which
+# speech_system_test.py runs a small form of it.
+RUN_COMMANDS = [
+    pytest.param(x, marks=[pytest.mark.on_demand] if "speech_system" in x else [])
+    for x in COMMANDS
+    if not x.startswith(NOT_RUN)
+]
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("command", [x for x in COMMANDS if not x.startswith(NOT_RUN)])
+@pytest.mark.parametrize("command", RUN_COMMANDS)
 def test_a_command_of_the_front_page_runs(command, tmp_path, monkeypatch):
     monkeypatch.delenv("JAX_DISABLE_MOST_OPTIMIZATIONS")
     if command == "make demo":
         assert "DiLoCo" in run_as_typed(f"{command} RUN={tmp_path}", ROOT)
     else:
         (tmp_path / "examples").symlink_to(ROOT / "examples")
-        assert run_as_typed(command, tmp_path)
+        assert run_as_typed(command, tmp_path, timeout=2 * 3600)
 
 
 @pytest.mark.slow
