@@ -210,8 +210,8 @@ def test_the_testing_guides_test_passes_in_a_file_of_its_own(tmp_path):
 
 # CI runs `make test` itself, and the installations need a package index.
 NOT_RUN = "make test", "source ", "pip install"
-# The speech example trains for up to half an hour, too long for a share of CI, in which
-# speech_system_test.py runs a small form of it.
+# The speech example trains for up to half an hour, too long for a share of CI. A small form of it,
+# in speech_system_test.py, stays in the shares.
 RUN_COMMANDS = [
     pytest.param(x, marks=[pytest.mark.on_demand] if "speech_system" in x else [])
     for x in COMMANDS
