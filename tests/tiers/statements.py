@@ -25,6 +25,8 @@ if not hasattr(__import__("builtins"), "__ran__"):
         __import__("builtins").__ran__ = __import__("mmap").mmap(__flags__.fileno(), 0)
     del __flags__
 """
+# A `__del__` may run while Python shuts down, after it has removed the added builtins.
+_FLAG = "try: __ran__[{number}] = 1\nexcept NameError: pass"
 
 
 def compile_package(bytecode):
@@ -62,7 +64,7 @@ def _insert_flags(node, file, scope, is_in_function, statements):
             flagged = []
             for statement in block:
                 if not _must_be_first(statement):
-                    (flag,) = ast.parse(f"__ran__[{len(statements)}] = 1").body
+                    (flag,) = ast.parse(_FLAG.format(number=len(statements))).body
                     flagged.append(ast.increment_lineno(flag, statement.lineno - 1))
                     is_last = isinstance(node, _FUNCTIONS) and statement is block[-1]
                     is_ending = is_last or isinstance(statement, ast.Return)
