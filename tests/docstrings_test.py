@@ -27,6 +27,20 @@ from .physics.spins.crystals.files_test import tb2j
 ROOT = Path(gossamer.__file__).parent
 PACKAGES = "core", "speech", "vision", "language", "physics", "papers", "testing", "cli"
 NAMES = {"gossamer": gossamer, "jax": jax, "jnp": jnp, "np": np, "optax": optax}
+# These examples take about ten seconds or more with empty caches, so they are in the third tier.
+LONG_RUNNING = {
+    "language.explanation.prediction.explain",
+    "language.explanation.sketched_scores.score_spans",
+    "language.networks.Classifier",
+    "language.translation.transformer.Transformer",
+    "physics.excitons.calibration.fit_photocurrent",
+    "physics.excitons.solver.solve_exciton",
+    "speech.decoding.word_decoder.WordDecoder",
+    "speech.networks.language_model.LanguageModel",
+    "speech.networks.transducer.Transducer",
+    "speech.training.banded_loss.banded_transducer_loss",
+    "speech.training.hybrid.aligning.align_frames",
+}
 
 
 def list_examples():
@@ -41,7 +55,8 @@ def list_examples():
             has_text = isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef)
             if has_text and ">>>" in (text := ast.get_docstring(node) or ""):
                 name = f"{module}.{getattr(node, 'name', '')}".rstrip(".")
-                yield pytest.param(text, id=name)
+                marks = [pytest.mark.release] if name in LONG_RUNNING else []
+                yield pytest.param(text, id=name, marks=marks)
 
 
 def is_simulation(text):
@@ -65,13 +80,18 @@ def test_example_runs(text, request, tmp_path, monkeypatch):
     run_example(text, request)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.filterwarnings("ignore:.*the order remembers")  # advice that depends on the draw
 @pytest.mark.parametrize("text", SIMULATIONS)
 def test_simulation_runs(text, request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     run_example(text, request)
+
+
+def test_the_long_running_examples_exist():
+    """A renamed example would otherwise return to the second tier unnoticed."""
+    assert {example.id for example in EXAMPLES} >= LONG_RUNNING
 
 
 def run_example(text, request):

@@ -63,7 +63,7 @@ def test_the_first_program_runs(page, accelerators, tmp_path, needs_hub, request
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_mesh_takes_the_accelerators_and_says_how_to_simulate_more(tmp_path):
     program = """import gossamer, jax
 assert {*gossamer.make_mesh((2, 2), ("a", "b")).devices.flat} == {*jax.devices("other")}

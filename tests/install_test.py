@@ -9,7 +9,7 @@ import pytest
 pytestmark = pytest.mark.checkout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_uv_is_told_what_configures_pip(tmp_path, monkeypatch):
     install = runpy.run_path(str(Path(__file__).parents[1] / "tools/install.py"))
     settings = "index-url = https://one.test/simple\nconstraint = a.txt\n  b.txt\ntimeout = 9\n"

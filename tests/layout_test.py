@@ -99,7 +99,7 @@ def test_the_license_expression_is_that_of_the_code_and_of_all_notices():
     assert set(expression.split(" AND ")) == set(" AND ".join(notices).split(" AND "))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_wheel_holds_every_file_and_no_other(tmp_path):
     source = tmp_path / "source"
     (source / "benchmarks").mkdir(parents=True)

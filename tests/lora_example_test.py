@@ -211,6 +211,7 @@ def test_calibration_rows_are_long_passages_in_equal_shares(example, tmp_path, n
     assert (rows < 4096).mean() == 0.5
 
 
+@pytest.mark.release
 def test_short_texts_are_packed_into_long_rows_without_padding(example, tmp_path, numbers):
     texts = write_texts(tmp_path, np.arange(1, 1537).reshape(96, 16))
     rows = np.concatenate(example.llama.make_calibration_batches(texts, numbers))
@@ -262,6 +263,7 @@ def written(request, example, tmp_path, monkeypatch):
     return tmp_path / "out", tokens, networks[0]
 
 
+@pytest.mark.release
 def test_the_folder_for_vllm_decodes_to_the_calibrated_weights(written):
     folder, _, small = written
     stored = dict(safetensors.deserialize((folder / "model.safetensors").read_bytes()))

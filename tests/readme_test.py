@@ -63,7 +63,7 @@ def test_there_are_examples():
 
 # These pages train, simulate or quantize a whole model, for ten seconds to two minutes each.
 LONG_RUNNING = "explanation.md", "whisper.md", "speech.md", "excitons.md", "crystals.md"
-LONG_RUNNING += "hybrid.md", "rnnt.md"
+LONG_RUNNING += "hybrid.md", "rnnt.md", "spins.md", "pretrained.md"
 
 
 def with_tier(page):
@@ -137,7 +137,7 @@ SPARSE = "gossamer.sparse_adamw(1e-2, rate=100)"
 GOSSIP = "gossamer.dpsgd(optax.adamw(1e-2), gossamer.topology.ring(2))"
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("quantizes", "optimizer"),
     [(True, None), (False, DILOCO), (False, GOSSIP), (True, SPARSE)],
@@ -201,7 +201,7 @@ def test_the_first_program_prints_what_the_front_page_says(tmp_path, monkeypatch
     assert traffic in README
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_testing_guides_test_passes_in_a_file_of_its_own(tmp_path):
     name, command, program = SAVED_PROGRAM.findall((ROOT / "docs/testing.md").read_text("utf-8"))[0]
     (tmp_path / name).write_text(program, encoding="utf-8")

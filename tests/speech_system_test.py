@@ -86,7 +86,7 @@ def test_it_refuses_a_folder_that_was_begun_with_other_inputs(example, tmp_path,
             example["main"](**same | change)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_its_extra_it_names_the_command(tmp_path):
     code = "import runpy, sys; sys.modules['grain'] = None\n"
     code += "runpy.run_path(sys.argv.pop(), run_name='__main__')"

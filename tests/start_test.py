@@ -12,7 +12,7 @@ import pytest
 HEAVY = ("jax", "numpy", "flax", "optax", "tensorflow_datasets", "matplotlib", "rich", "ray")
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "statement",
     [
@@ -127,13 +127,13 @@ def run_with(extra: str | None, code: str, folder: Path) -> subprocess.Completed
     return done
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_transforms_and_quantize_need_no_extra(tmp_path):
     assert run_with(None, AS_ON_WINDOWS + TRANSFORMS, tmp_path).stdout == "16.0\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_without_extras_a_public_name_works_or_names_the_extra_of_its_field(tmp_path):
     packages = ["", ".physics", ".core.training", ".speech", ".language", ".vision"]
@@ -146,7 +146,7 @@ def test_without_extras_a_public_name_works_or_names_the_extra_of_its_field(tmp_
     assert not set(importlib.import_module("gossamer").__all__) & set(missing)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 @pytest.mark.parametrize(
     ("extra", "package"), [("speech", "speech"), ("language", "language"), ("datasets", "vision")]
@@ -155,7 +155,7 @@ def test_one_extra_gives_all_public_names_of_a_field(extra, package, tmp_path):
     assert run_with(extra, PUBLIC_NAMES.format(f"gossamer.{package}"), tmp_path).stdout == ""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_transcribing_needs_its_extra_alone_and_other_commands_say_what_they_miss(tmp_path):
     done = run_with("speech", AS_ON_WINDOWS + TRANSCRIBE, tmp_path)

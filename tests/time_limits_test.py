@@ -51,12 +51,14 @@ def test_a_test_has_the_limit_of_its_tier(request):
     assert request.node.get_closest_marker("timeout").args == (time_limits.SLOW_SECONDS,)
 
 
+@pytest.mark.release
 def test_a_wait_in_python_fails_and_the_next_test_runs(tmp_path):
     done = run_pytest(IN_PYTHON, tmp_path)
     assert "hanging_test.py::test_waits - Failed: Timeout" in done.stdout
     assert "1 failed, 1 passed" in done.stdout
 
 
+@pytest.mark.release
 def test_a_wait_in_machine_code_ends_the_process(tmp_path):
     done = run_pytest(IN_MACHINE_CODE, tmp_path)
     assert done.returncode == 1

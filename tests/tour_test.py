@@ -83,13 +83,8 @@ def test_the_resnet_reaches_the_printed_accuracy(tmp_path, monkeypatch):
     assert printed["test"] == pytest.approx(PROMISED["test"], abs=TOLERANCE_POINTS)
 
 
-@pytest.mark.parametrize(
-    "loop",
-    [
-        pytest.param("shard_map", marks=pytest.mark.slow),
-        pytest.param("pmap", marks=pytest.mark.release),
-    ],
-)
+@pytest.mark.release
+@pytest.mark.parametrize("loop", ["shard_map", "pmap"])
 def test_a_shallow_resnet_learns_in_a_few_steps(loop, tmp_path):
     shallow = replace_once(RESNET, '"resnet18"', '"resnet6"')
     shallow = replace_once(

@@ -40,6 +40,7 @@ def evaluate(capsys, *words):
     return float(re.findall(r"characters ([\d.]+)%", printed.out)[0]), printed.err
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("model", "options"), [("prompts", []), ("prompts", ["--no-vad"]), ("hybrid", [])]
 )

@@ -174,7 +174,7 @@ def read_rows(path):
     return [*csv.DictReader(path.read_text(encoding="utf-8-sig").splitlines())]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_width_of_a_gaussian_line_and_a_gap_that_is_not_measured(fit, tmp_path):
     energy = np.arange(1600.0, 1800.0, 0.5)
     fit(as_text("energy (meV),PL\n", energy, samples.warmed(energy, 72)), "--material", "WSe2/SiO2")
@@ -194,7 +194,7 @@ def test_the_lines_of_another_material_are_named_so(fit):
     assert found["band_gap"][1] > 10
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_faint_exciton_above_a_bright_band_is_found(fit):
     energy = np.arange(1500.0, 1900.0, 1.0)
     # No few Voigt lines have this steep edge and this ripple, whose misfit dwarfs the exciton.
@@ -226,7 +226,7 @@ def test_a_series_of_temperatures(tmp_path, capsys):
         assert abs(float(row["value"]) - right) < 4 * float(row["error"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_line_is_followed_until_it_fades_and_is_not_made_up(tmp_path, capsys):
     energy, paths = np.arange(1600.0, 1850.0, 1.0), []
     for power, height in (1, 0), (3, 25), (10, 200), (100, 2000), (0, None):

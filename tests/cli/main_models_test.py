@@ -20,7 +20,7 @@ from gossamer.speech.text import Vocabulary
 pytestmark = pytest.mark.usefixtures("home")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_export_and_read_without_jax(make_recognizer, manifest, tmp_path, capsys):
     recognizer.save("small.safetensors", make_recognizer())
     assert main(["export", "small.safetensors", "--output", "small"]) == 0

@@ -67,7 +67,7 @@ def test_a_closed_pipe_ends_a_command_in_silence(words):
     assert (done.returncode, done.stderr) == (128 + signal.SIGPIPE, "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
     words = ["train", "transducer", "demo", "--run", "run", "--data", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]

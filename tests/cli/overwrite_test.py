@@ -86,6 +86,7 @@ def test_a_hand_written_file_stays(command, capsys):
         assert "`--overwrite`" in message
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("start", ["transcribe", "train ngram", "suspects"])
 def test_overwrite_replaces_it_and_then_the_command_can_be_repeated(start):
     (command,) = (line for line in WRITERS if line.startswith(start))

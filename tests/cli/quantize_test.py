@@ -39,7 +39,7 @@ def shared(tmp_path_factory):
     return path, params, floats
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_file_alone_is_the_model(shared, tmp_path, monkeypatch, capsys):
     path, params, floats = shared
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path / "cache")

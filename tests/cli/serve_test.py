@@ -127,7 +127,7 @@ def test_sigterm_finishes_what_was_begun(start, tmp_path):
     assert server.wait(60) == 0
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("second", [signal.SIGTERM, signal.SIGINT])
 def test_a_second_signal_ends_it_at_once(start, second):
     server, connect = start("--shutdown-timeout", "1000")
@@ -144,7 +144,7 @@ def test_a_slow_upload_holds_it_only_until_the_deadline(start):
     assert "--shutdown-timeout" in server.stderr.read()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_options_allow_models_origins_and_hosts(start):
     origins = ["--allow-origin", "http://localhost:3000/", "--allow-origin", "https://a.example"]
     _, connect = start("--any-model", "--allow-host", "speech.example", *origins)

@@ -148,7 +148,7 @@ def test_options_of_whisper_are_refused_for_others(capsys):
     assert "`--language` is for Whisper" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("text", ["$25.", "Twenty-five dollars."])
 def test_a_number_scores_alike_in_numerals_and_in_words(text, tmp_path, capsys):
     names = ["digits/20", "digits/5", "digits/dollars"]

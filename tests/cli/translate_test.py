@@ -8,7 +8,7 @@ from gossamer.cli.main import main
 from gossamer.language.translation import translator
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_texts_are_translated(translation_run, monkeypatch, capsys):
     folder = translation_run["folder"]
     texts = ["six", "twenty-one"]

@@ -25,7 +25,7 @@ def start(old="", new=""):
     return names, (names["replicas"], names["x"][:256], names["y"][:256])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_each_replica_starts_on_its_device_and_the_step_compiles_once():
     names, (replicas, *batch) = start()
@@ -45,7 +45,7 @@ def test_without_gossip_the_log_names_the_hosts():
         names["step"].trace(*arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_a_leftover_pmean_is_blamed_and_not_the_gossip_inside_a_site():
     names, arguments = start(GRADIENT, f'jax.lax.pmean({GRADIENT}, ("site", "host"))')
@@ -70,7 +70,7 @@ def test_a_leftover_pmean_is_named_beside_gossip_on_the_same_axis(has_pmean):
     assert ("Do not average the gradients" in str(traffic)) == has_pmean
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", [jax.sharding.AxisType.Auto, jax.sharding.AxisType.Explicit])
 @pytest.mark.parametrize(("axis_name", "count"), [("learner", 8), ("site", 2)])
 def test_a_mesh_gives_the_values_of_its_number_of_replicas(kind, axis_name, count):

@@ -17,7 +17,7 @@ assert not hasattr(gossamer.core, "no_such_package")
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_subpackages_load_at_their_first_use():
     run = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True)
     assert run.returncode == 0, run.stderr

@@ -73,7 +73,7 @@ def test_what_was_placed_compiles_once(engine):
         jax.monitoring.unregister_event_duration_listener(listen)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ENGINES)
 def test_random_keys_are_arguments_and_results(engine):
     def function(key):

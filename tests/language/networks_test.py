@@ -50,7 +50,7 @@ def test_a_layer_has_its_parts_beside_each_other(key):
     assert set(params) == dense | {"attention_norm", "output_norm"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_activations_are_as_asked(key):
     x = jnp.array([[-1.0, 2.0]])
     model = FeedForward(2, 3, jax.nn.relu)

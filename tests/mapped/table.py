@@ -15,7 +15,7 @@ from ..arrays import draw
 class Row(NamedTuple):
     build: Callable
     names: tuple[str, ...]  # the public names that it calls
-    of_paper: bool  # whether CI runs it, and does not only trace it
+    of_paper: bool  # whether the second tier runs it
     gradients: bool
     needs_float64: bool
     tolerances: dict

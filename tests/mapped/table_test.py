@@ -43,7 +43,7 @@ def list_runs():
             yield pytest.param(name, sharing, marks=marks)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 12)
 @pytest.mark.parametrize("name", ROWS)
 def test_a_row_is_traced(name):
     engines = [(mapping.under_shard_map, in_axes) for in_axes in IN_AXES.values()]

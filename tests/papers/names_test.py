@@ -42,6 +42,7 @@ def read(path):
     return (ROOT / path).read_text(encoding="utf-8"), ".".join(["gossamer", *path.parent.parts])
 
 
+@pytest.mark.release
 def test_no_experiment_uses_a_private_name_for_something_public(public_names):
     found = {str(path): find_replacements(*read(path), public_names) for path in SOURCES}
     assert {path: names for path, names in found.items() if names} == {}
@@ -52,6 +53,7 @@ def test_the_experiments_need_nothing_private_of_speech():
     assert [name for name in names if name.startswith("gossamer.speech")] == []
 
 
+@pytest.mark.release
 def test_a_private_name_is_found_however_it_is_imported(public_names):
     source = """
 from ... import speech

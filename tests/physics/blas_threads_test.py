@@ -7,7 +7,7 @@ from gossamer.physics import excitons
 from gossamer.physics.excitons import solver
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_exciton_solver_limits_the_threads_only_during_its_call(
     count_blas_threads, monkeypatch
 ):

@@ -88,6 +88,7 @@ IN_FLOAT32 = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", IN_FLOAT32)
 def test_derivatives_of_excitons_multiply_in_full_precision(name):
     lines = jax.jit(jax.value_and_grad(IN_FLOAT32[name])).lower(4.5).as_text().splitlines()

@@ -43,6 +43,7 @@ def read_augmentation(monkeypatch):
 
 
 # The release drew other random crops, so training cannot repeat its loss.
+@pytest.mark.release
 @pytest.mark.usefixtures("released_loss")
 def test_an_interrupted_run_goes_on_with_flips_and_crops(read_augmentation):
     write_archive.train("photos", "runs/photos-stopped")
@@ -50,6 +51,7 @@ def test_an_interrupted_run_goes_on_with_flips_and_crops(read_augmentation):
     assert math.isfinite(read_loss("photos-stopped"))
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("released_loss")
 def test_two_options_augment_as_the_release_did_and_the_defaults_do_not(read_augmentation):
     command = write_archive.COMMANDS["photos"].split()

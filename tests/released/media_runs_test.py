@@ -32,6 +32,7 @@ def read_loss(run):
     return json.loads(Path(f"runs/{run}/result.json").read_bytes())["loss"]
 
 
+@pytest.mark.release
 def test_a_run_on_10_bit_images_keeps_its_pixels():
     # Weights are stored in half precision, where a last bit may differ.
     released = pytest.approx(read_loss("sensor"), abs=1e-3)

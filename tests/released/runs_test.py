@@ -16,7 +16,7 @@ RUNS = [
     ("speech", "speech"),
     ("speech", "hybrid"),
     ("speech", "language-model"),
-    pytest.param("vision", "vision", marks=pytest.mark.slow),  # commands_test.py has a quicker one
+    pytest.param("vision", "vision", marks=pytest.mark.release),  # commands_test.py has another
     ("language", "phrases"),
     ("translation", "numbers"),
 ]
@@ -39,7 +39,7 @@ def test_interrupted_runs_end_like_others(archive, run, unpack, commands, reques
     assert read_losses(f"{run}-stopped") == pytest.approx(expected, rel=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_order_awc_repeats_a_run_with_gossip_and_the_default_does_not(unpack, commands):
     unpack("translation")
     command = commands["numbers"]

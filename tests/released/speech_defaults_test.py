@@ -51,7 +51,7 @@ def test_the_number_of_the_default_track_gives_the_earlier_result():
     assert printed == json.loads(Path("expected.json").read_bytes())["tracks"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["finished", "interrupted"])
 def test_earlier_transcripts_stay_and_the_other_recordings_are_transcribed(name, capsys):
     shutil.copy(speech_defaults.PROMPTS / "auth-thankyou.flac", "talks")

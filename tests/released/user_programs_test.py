@@ -69,7 +69,7 @@ def test_a_program_resumes_in_the_middle_of_a_round(name, unpack):
     check_resumption(name, "0.6.0")
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 2)
 @pytest.mark.parametrize("name", SINCE_0_7)
 def test_a_lean_or_quantizing_optimizer_resumes(name, unpack, monkeypatch):
     unpack("optimizers-0.7.0", odd=False)

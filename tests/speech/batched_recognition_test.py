@@ -75,7 +75,7 @@ class WithBatchMaximum(nn.Module):
         return self.join(self.encode(features, paddings)[0][:, 0], predicted)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_recording_affects_another_through_a_users_module(tmp_path):
     module, inputs = WithBatchMaximum(), (jnp.ones((1, 8, 240)), jnp.zeros((1, 8)))
     variables = jax.jit(module.init)(jax.random.key(0), *inputs)

@@ -101,7 +101,7 @@ def in_onnx(graph):
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param(name, marks=pytest.mark.slow if number < 2 else pytest.mark.release)
+        pytest.param(name, marks=pytest.mark.slow if number == 0 else pytest.mark.release)
         for number, name in enumerate(RECIPES)
     ],
 )

@@ -37,6 +37,7 @@ def trained():
     return speech.load_trainable("hybrid")
 
 
+@pytest.mark.release
 def test_the_module_reads_the_words_and_predicts_the_states_of_its_alignment(
     trained, corpus, decoder
 ):
@@ -55,6 +56,7 @@ def test_the_module_reads_the_words_and_predicts_the_states_of_its_alignment(
     assert is_right.mean(where=batch["target_paddings"] == 0) > 0.5  # among 400 states
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_float", [False, True])
 def test_the_commands_open_a_saved_dblstm(is_float, trained, corpus, decoder, tmp_path, capsys):
     model, variables = trained.model, trained.variables
@@ -90,6 +92,7 @@ def test_the_command_adapts_a_saved_dblstm_from_its_stored_weights(
     chex.assert_trees_all_equal(start, stored.params)
 
 
+@pytest.mark.release
 def test_bad_input_is_refused_and_nothing_is_written(trained, corpus, decoder, tmp_path):
     model, variables, path = trained.model, trained.variables, tmp_path / "mine"
     with pytest.raises(ValueError, match=r"`decoder` must have the \d+ states of `model`"):

@@ -266,7 +266,7 @@ def check(name, form):
         np.testing.assert_allclose(np.float64(leaf), right, rtol=tolerance, atol=tolerance)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 21)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("name", CASES)
 def test_padding_and_dtypes_change_no_result(name, form):

@@ -72,7 +72,7 @@ def quantized(variables, after=lambda codes: codes):
     return {**variables, "params": jax.eval_shape(codes, variables["params"])}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("after", [lambda codes: codes, deploy], ids=["training", "deployed"])
 def test_every_product_of_a_transducer_has_four_bits(after):
     transducer, variables, arguments = model(POLICY)

@@ -34,13 +34,13 @@ def test_a_file_of_the_guide_passes(index, tmp_path):
     assert "1 passed" in run_suite(tmp_path, sources[index])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_suite_that_does_not_ask_is_left_alone(tmp_path):
     source = "import sys\ndef test(): assert 'gossamer' not in sys.modules"
     assert "1 passed" in run_suite(tmp_path, source)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(("chosen", "expected"), [(2, 8), (12, 12)])
 def test_a_suite_gets_eight_devices_or_keeps_more(chosen, expected, tmp_path):
     source = f"import jax\ndef test(simulated_mesh): assert jax.device_count('cpu') == {expected}"
@@ -70,7 +70,7 @@ def test_the_stored_batch_is_what_the_loader_makes_of_the_prompts(speech_batch, 
     assert tiny_transducer[0].vocabulary_size == len(corpus.vocabulary)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_tiny_transducer_reads_the_spoken_digits(speech_batch, tiny_transducer):
     model, variables = tiny_transducer
 

@@ -20,7 +20,7 @@ def test_shared_weights_get_the_sum_of_the_gradients():
     assert_same_as_loop(predict, WEIGHTS, BATCHES, in_axes=(None, 0))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_keys_integers_and_complex_numbers_are_compared():
     def sample(key, state):
         noise = jax.random.normal(key, (4,))

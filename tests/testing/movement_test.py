@@ -56,7 +56,7 @@ def options():
     return {"mesh": gossamer.make_mesh((2,), ("data",)), "batch": "rows"}
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("precision", PRECISIONS)
 def test_assert_same_training_fails_a_wrong_optimizer(precision, fault, options):
@@ -68,7 +68,7 @@ def test_assert_same_training_fails_a_wrong_optimizer(precision, fault, options)
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_assert_same_training_tells_rates_apart_with_a_bfloat16_loss(options):
     def check(factor, **tolerances):
         optimizers = optax.adamw(3e-4), gossamer.sparse_adamw(factor * 3e-4, rate=1)
@@ -95,7 +95,7 @@ def test_assert_same_training_passes_attention_whose_key_bias_learns_noise(preci
     testing.assert_same_training(train, *optimizers, **options)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("method", ["local_steps", "dpsgd"])
 def test_assert_same_first_step_fails_a_wrong_optimizer(method, fault, options, monkeypatch):
@@ -111,7 +111,7 @@ def test_assert_same_first_step_fails_a_wrong_optimizer(method, fault, options, 
         testing.assert_same_first_step(train, **options)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("fault", FAULTS)
 def test_assert_same_on_devices_fails_an_optimizer_that_is_wrong_on_devices(fault):
     right = gossamer.sparse_adamw(3e-4, rate=1)

@@ -78,7 +78,7 @@ def test_the_first_step_shows_a_part_of_a_sum_that_is_taken_for_the_total(monkey
         check(train_on_a_sum)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_first_step_of_several_updates_is_refused(simulated_mesh):
     train = functools.partial(train_on_a_sum, num_updates=2)
     with pytest.raises(ValueError, match="must take one update, got 2"):

@@ -34,7 +34,7 @@ def collect(*options):
     return set(re.findall(r"(?m)^tests/.*", listed))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_two_commits_run_different_cases_of_the_third_tier():
     first, second = collect("--share=5a5dfe40"), collect("--share=5a5dfe41")

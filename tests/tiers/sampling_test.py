@@ -63,7 +63,7 @@ HEADLINE_TESTS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_the_headline_transforms_are_in_the_first_tier():
     """A renamed case would otherwise leave `always` unnoticed."""

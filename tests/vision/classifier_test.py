@@ -33,7 +33,7 @@ def model(numbers, short_resnet):
     return Classifier(CONFIG, data.class_names, data.scale, variables)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_score(numbers, model):
     pixels, data = numbers
     images = (pixels / 255 - 0.5) / 0.25
@@ -49,7 +49,7 @@ def test_score(numbers, model):
     assert score.top5 == np.mean(logits.argmin(-1) != labels)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_network_that_diverged_is_never_right(numbers, model):
     broken = jax.tree.map(lambda leaf: jnp.full_like(leaf, jnp.nan), model.variables)
     score = classifier.evaluate(model._replace(variables=broken), numbers[1])
@@ -57,7 +57,7 @@ def test_a_network_that_diverged_is_never_right(numbers, model):
     assert (score.accuracy, score.top5) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_equal_logits_name_one_class(numbers, model):
     dead = jax.tree.map(jnp.zeros_like, model.variables)
     score = classifier.evaluate(model._replace(variables=dead), numbers[1])
@@ -65,7 +65,7 @@ def test_equal_logits_name_one_class(numbers, model):
     assert (score.accuracy, score.top5) == (np.mean(labels == 0), np.mean(labels < 5))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_round_trip_of_a_packed_file(model, tmp_path):
     classifier.save(tmp_path / "model.safetensors", model)
     found = classifier.load(tmp_path / "model.safetensors")
@@ -80,7 +80,7 @@ def test_round_trip_of_a_packed_file(model, tmp_path):
         classifier.load(tmp_path / "other")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_other_classes_are_refused(numbers, model):
     _, data = numbers
     with pytest.raises(ValueError, match="`data` must have the classes of the model"):

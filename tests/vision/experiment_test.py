@@ -44,7 +44,7 @@ def run(tmp_path_factory, short_resnet):
     return folder, experiment.train(CONFIG, folder, show_progress=False)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_leaves_its_score_and_its_classifier(run):
     folder, score = run
     result = json.loads((folder / "result.json").read_text())
@@ -123,7 +123,7 @@ def test_two_processes_are_one_run(tmp_path, free_address):
     assert result["loss"] == pytest.approx(log[-1]["validation/loss"], rel=0.01)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_configuration_is_refused(run):
     folder, _ = run
     with pytest.raises(ValueError, match=r"learning_rate is 0.1 there and 0.2 here"):
@@ -132,7 +132,7 @@ def test_another_configuration_is_refused(run):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scoring_again_gives_the_same(run):
     folder, score = run
     seconds = json.loads((folder / "result.json").read_text())["training_seconds"]

@@ -91,6 +91,7 @@ def test_only_the_last_stage_learns(home):
     assert packing.read_format("run/classifier.safetensors") == "gossamer-image-classifier-2"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("frozen_stages", [0, 3, 4])
 def test_kept_maps_give_the_loss_of_the_whole_network(frozen_stages):
     model, data = vision.load("run"), vision.open_data("pets")
@@ -251,6 +252,7 @@ def test_the_ends_of_wide_images_are_seen_by_default(tmp_path):
     assert whole.loss < 0.2 < 0.6 < middle.loss  # Guessing has a loss of log 2.
 
 
+@pytest.mark.release
 def test_the_chosen_framing_is_stored_and_a_flag_wins(home, tmp_path, monkeypatch):
     def train(run, options=""):
         assert main(f"{TRAIN} --run {tmp_path / run} {options}".split()) == 0

@@ -160,6 +160,7 @@ def embed_grain(pixels):
     return np.stack([np.cos(roughness), np.sin(roughness)], axis=1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("embed", "shading"), [(embed_grain, 0), (None, 80)])
 def test_different_surfaces_that_look_alike_are_no_copies(embed, shading, tmp_path):
     files = write_surfaces(tmp_path, 12, shading)

@@ -143,7 +143,7 @@ def test_a_network_that_is_created_with_a_policy_quantizes_its_weights():
     np.testing.assert_allclose(jax.jit(network.apply)(variables, images), expected, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_quantize_edits_packs_and_loads_an_image_network(tmp_path):
     in_float, variables, images = draw_small()
     network = gossamer.quantize(in_float, "int4", weight_bits=3)

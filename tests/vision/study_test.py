@@ -114,7 +114,7 @@ def test_finished_runs_and_divergences_stay(tmp_path, trained):
     assert [row[:5] for row in again] == [row[:5] for row in rows]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("change", [{"epochs": 0.5}, {"width": 0.25}, {"diagnose": True}])
 def test_runs_of_another_study_are_not_taken_for_its_own(change, tmp_path, trained):
     list(study.run(SMALL, tmp_path))

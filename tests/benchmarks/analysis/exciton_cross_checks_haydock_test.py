@@ -60,7 +60,7 @@ def test_two_ways_agree_in_a_field():
     np.testing.assert_allclose(respond(chain, energies, BROADENING), expected, **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_chain_of_two():
     matrix = jnp.array([[1.0, 0.5], [0.5, 2.0]])
     chain = recursion(matrix, jnp.array([2.0, 0.0]), 2)
@@ -71,7 +71,7 @@ def test_a_chain_of_two():
     np.testing.assert_allclose(respond(chain, jnp.array([0.3]), 0.1), expected, rtol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rotated_matrices_too():
     matrix = jnp.array([[1.0, 0.5, 0.0], [0.5, 2.0, 0.3], [0.0, 0.3, 1.5]]) * (1 - 0.2j)
     source = jnp.array([1.0 + 0.1j, 0.5, 0.2])

@@ -9,7 +9,7 @@ from gossamer.benchmarks.analysis.exciton_cross_checks import propagate, transfo
 pytestmark = pytest.mark.usefixtures("float64")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_beats_and_decay():
     matrix = jnp.diag(jnp.array([1.0 + 0j, 2.0 - 0.1j]))
     motion = propagate(matrix, jnp.array([1.0, 2.0]), step=0.01, num_steps=300)
@@ -18,7 +18,7 @@ def test_beats_and_decay():
     np.testing.assert_allclose(motion.overlaps, expected, atol=3 * 4 * 8 * 1e-4 / 12)  # t E^3 dt^2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_lines_are_lorentzians():
     motion = propagate(jnp.diag(jnp.array([1.0, 3.0])), jnp.array([1.0, 0.0]), 0.02, 5000)
     energy = jnp.linspace(0.0, 2.0, 21)

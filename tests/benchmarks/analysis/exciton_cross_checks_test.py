@@ -49,7 +49,7 @@ def test_field_on_a_grid():
     np.testing.assert_allclose(shift, -161.7334 + 161.4493, rtol=0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_ways_to_the_potential(float64):
     r = np.geomspace(1e-3, 1e3, 30)
     np.testing.assert_allclose(

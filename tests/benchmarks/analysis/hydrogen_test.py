@@ -39,7 +39,7 @@ def test_sommerfeld_factor_tends_to_one():
     assert hydrogen.sommerfeld_factor(jnp.asarray(1e6)) == pytest.approx(1, abs=3e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_elliott_spectrum_does_not_depend_on_where_lines_become_a_continuum():
     energy = jnp.linspace(-2.2, 1.0, 30)
     few, many = (hydrogen.elliott_spectrum(energy, 0.05, number) for number in (12, 40))

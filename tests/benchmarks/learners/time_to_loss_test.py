@@ -34,7 +34,7 @@ def test_the_timed_lines_are_those_of_the_readme(script):
     assert all(line in source for line in lines)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dense_training_swaps_the_gradients_in_bfloat16_and_takes_the_step_of_adamw():
     mesh = jax.sharding.Mesh(jax.devices()[:2], ("data",))
     size = transformer.SIZES["tiny"]

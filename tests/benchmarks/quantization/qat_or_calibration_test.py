@@ -36,7 +36,7 @@ def test_the_divergence_and_its_gradient_are_those_of_full_logits():
     np.testing.assert_allclose(gradient, (q - p) @ weight / len(p), atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_calibration_has_four_levels_only_on_the_two_bit_grid():
     def list_levels():
         options = {"mixed": False, "compare": False, "show_progress": False}

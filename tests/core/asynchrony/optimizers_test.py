@@ -26,8 +26,7 @@ def downhill(x, batch, key):
     return -jnp.ones_like(x)
 
 
-@pytest.mark.sampled(0, 1)
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("optimizer", OPTIMIZERS.values(), ids=OPTIMIZERS)
 def test_a_slow_learner_follows_the_schedule_of_all(optimizer):
     others_are_far, slow_is_back = threading.Event(), threading.Event()

@@ -66,7 +66,7 @@ def test_the_log_replays_to_the_same_weights():
     assert_replays(found, start)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_averages_replay_bit_for_bit_and_conserve_the_sum():
     def nothing(params, batch, key):
         return optax.tree.zeros_like(params)
@@ -83,7 +83,7 @@ def test_averages_replay_bit_for_bit_and_conserve_the_sum():
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_stuck_learner_does_not_stop_the_others():
     """Learner 0 waits in its first gradient until another one has made ten updates."""
     others_went_on = threading.Event()
@@ -119,7 +119,7 @@ def fail_first(*, returns):
     return before_gradient
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_others_survive_a_dead_learner():
     found = run(starts(), num_updates=40, before_gradient=fail_first(returns=False))
     assert list(found.failures) == [1]
@@ -130,7 +130,7 @@ def test_the_others_survive_a_dead_learner():
     assert_replays(found, starts())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_dead_learner_returns_with_the_weights_of_a_neighbor():
     start = starts(spread=0.1)
     failing = fail_first(returns=True)

@@ -87,7 +87,7 @@ def test_a_trace_worked_out_by_hand():
     np.testing.assert_array_equal(state.snapshots, [[0.0], [0.0]])
 
 
-@pytest.mark.sampled(0, 5)
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_follows_a_history_of_all_weights(scheme, float64):
     trace = failing_trace(scheme)
@@ -107,7 +107,7 @@ def test_follows_a_history_of_all_weights(scheme, float64):
     assert trace.applies.sum() >= 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_synchronous_trace_is_dpsgd(order):
     """With momentum, whose state each learner keeps."""
@@ -220,7 +220,7 @@ def test_progress_is_told_to_an_optimizer_that_asks_for_it():
     np.testing.assert_array_equal(traces.progress(trace)[trace.applies], [0, 3])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", [Pairwise(topology.ring(3)), Synchronous(topology.ring(3))])
 def test_batches_by_a_function_are_those_of_an_array(scheme):
     trace = simulate(scheme, equal(3), horizon=4.5)

@@ -31,7 +31,7 @@ def test_any_number_of_queries_gets_the_custom_gradients(num_queries, is_jitted)
     np.testing.assert_allclose(found, gradients[:num_queries] @ gradients.T, atol=1e-6)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "curvature",
     [

@@ -42,7 +42,7 @@ def draw_examples(number, seed=0):
     }
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["forward", "gradient", "auto"])
 @pytest.mark.parametrize("number", [1, 5])
 def test_regression_in_closed_form(regression, engine, number):

@@ -12,7 +12,7 @@ from gossamer.core.attribution import faithfulness, metagradient_scores
 ORDER = np.arange(60).reshape(12, 5) % 23
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_exact_scores_predict_subsets(regression, key):
     options = (regression.loss, optax.sgd(0.1))
     start = jax.tree.map(jnp.zeros_like, regression.params)

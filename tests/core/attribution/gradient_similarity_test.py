@@ -30,7 +30,7 @@ def test_self_influence_in_closed_form(regression):
     np.testing.assert_allclose(found, np.sum(regression.gradients**2, 1), rtol=1e-10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("dtype", ["bfloat16", "float16"])
 def test_parameters_in_half_precision(dtype):
     def loss(params, example):

@@ -61,7 +61,7 @@ def test_random_blocks_of_lissa_agree_on_average(regression):
     np.testing.assert_allclose(matrix, inverse, atol=0.08)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_leaving_one_out_of_ridge_regression(regression):
     scores = influence_function(
         regression.loss, regression.params, regression.train, regression.queries, damping=0.0
@@ -127,7 +127,7 @@ def test_leaving_one_out_of_logistic_regression(float64):
     np.testing.assert_allclose(other, scores, rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fisher_is_the_second_moment(regression):
     vectors = {"bias": jnp.eye(4)[:, :1], "kernel": jnp.eye(4)[:, 1:]}
     found = inverse_products(
@@ -144,7 +144,7 @@ def test_fisher_is_the_second_moment(regression):
     assert found.residuals.max() < 1e-12
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_damping_comes_from_the_spectrum(regression):
     found = inverse_products(
         Hessian(regression.loss),
@@ -156,7 +156,7 @@ def test_damping_comes_from_the_spectrum(regression):
     np.testing.assert_allclose(found.damping, 1e-2 * largest, rtol=1e-2)  # 20 products
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_indefinite_hessian_is_made_definite(float64):
     diagonal = jnp.array([-2.0, 1.0, 3.0])
 

@@ -26,7 +26,7 @@ def loss(params, example):
     return optax.softmax_cross_entropy_with_integer_labels(Network().apply(params, image), label)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_from_a_plain_loss_are_those_of_kronfluence(float64):
     with np.load(Path(__file__).with_name("kronfluence.npz")) as file:
         peer = dict(file)

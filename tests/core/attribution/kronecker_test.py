@@ -185,7 +185,7 @@ def test_one_weight_is_exact(float64):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_inputs_that_fit_no_kernel_are_refused(key):
     params, train = draw(key)
 

@@ -16,7 +16,7 @@ def squared(predict):
     return lambda params, example: (predict(params, example["x"]) - example["y"]) ** 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_equinox_modules():
     model = equinox.nn.MLP(3, "scalar", 4, 1, key=jax.random.key(0))
     with pytest.raises(ValueError, match=r"a custom_jvp at \.activation; .*`equinox\.partition"):
@@ -49,7 +49,7 @@ def test_integers_and_texts():
             self_influence(loss, params, TRAIN | {"words": texts})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_influence_functions_in_half_precision():
     loss = squared(lambda params, x: params["w"] @ x / 10)
     scores = [

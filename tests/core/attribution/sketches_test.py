@@ -35,7 +35,7 @@ def test_nothing_is_lost_where_all_fits(data, key):
     np.testing.assert_allclose(sketches @ sketches.T, exact, rtol=1e-4, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_products_are_right_on_average(data):
     params, train = data
     exact = gradient_dot(loss, params, train, train)

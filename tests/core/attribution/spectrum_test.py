@@ -10,7 +10,7 @@ from gossamer.core.attribution.influence import make_system
 from gossamer.core.attribution.spectrum import largest_eigenvalue, leading_eigenpairs
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_largest_eigenvalue_has_its_sign(float64, key):
     matrix = jnp.diag(jnp.array([-4.0, 1.0, 2.0]))
     found = largest_eigenvalue(lambda v: matrix @ v, jnp.zeros(3), key, steps=40)
@@ -28,7 +28,7 @@ def test_leading_pairs_are_those_of_the_matrix(regression, key):
         np.testing.assert_allclose(np.abs(found @ vectors[:, ::-1][:, :2]), np.eye(2), atol=1e-8)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_invariant_subspace_ends_the_search(float64, key):
     def loss(params, example):
         return 3 * jnp.sum(params**2) + 0 * example  # every vector is an eigenvector

@@ -71,6 +71,7 @@ NETWORKS = {
 }
 
 
+@pytest.mark.sampled(0, 4)
 @pytest.mark.parametrize("network", NETWORKS)
 def test_inputs_times_output_gradients_are_the_gradients_of_all_parameters(network, float64):
     apply, params, example = NETWORKS[network]()
@@ -96,6 +97,7 @@ def test_inputs_times_output_gradients_are_the_gradients_of_all_parameters(netwo
         np.testing.assert_allclose(found[name], expected[name], atol=1e-10)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kernel_shape", [(4, 3), (2, 2, 3)])
 def test_hand_written_taps_give_the_same_scores(kernel_shape, float64):
     def tapped_loss(params, taps, x):
@@ -113,6 +115,7 @@ def test_hand_written_taps_give_the_same_scores(kernel_shape, float64):
     )
 
 
+@pytest.mark.release
 def test_gauss_newton_is_exact_where_it_is_a_kronecker_product(float64):
     """With a zero kernel, all examples have the same probabilities."""
     params, train = {"w": np.zeros((2, 3)), "b": draw(3)}, (draw(9, 2), np.arange(9) % 3)
@@ -145,6 +148,7 @@ def test_other_uses_of_a_kernel_count_in_its_eigenvalues(float64):
     np.testing.assert_allclose(found, expected, atol=1e-10)
 
 
+@pytest.mark.release
 def test_a_depthwise_convolution_has_the_eigenvalues_of_its_true_gradients(float64):
     """The mean self-influence is the number of weights in any basis, if the eigenvalues fit it."""
     apply, params, _ = of_linen(nn.Conv(3, (2,), feature_group_count=3), 5, 3)

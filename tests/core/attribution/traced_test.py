@@ -14,6 +14,7 @@ BLOCKS = attribution.Blocks(size=10)  # which do not divide the 23 examples
 EXACT = attribution.CG(tolerance=1e-12)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("engine", "num_devices"), [("forward", 0), ("gradient", 4)])
 def test_products_of_gradients(engine, num_devices, regression):
     blocks = attribution.Blocks(10, jax.devices()[:num_devices] or None)
@@ -25,6 +26,7 @@ def test_products_of_gradients(engine, num_devices, regression):
     np.testing.assert_allclose(jax.vmap(dot)(*stacked)[1], expected)
 
 
+@pytest.mark.release
 def test_influence_at_several_dampings(regression):
     def scores(damping, *inputs):
         options = {"method": EXACT, "damping": damping, "blocks": BLOCKS}
@@ -39,12 +41,14 @@ def test_influence_at_several_dampings(regression):
     assert np.isnan(refused).all()
 
 
+@pytest.mark.release
 def test_a_solver_that_diverges_gives_nan(regression):
     method = attribution.LiSSA(steps=5, scale=0.1)  # whose few terms are large, but finite
     scores = jax.jit(lambda: attribution.influence_function(*regression[:4], method=method))()
     assert np.isnan(scores).all()
 
 
+@pytest.mark.release
 def test_the_loss_alone_may_be_traced(regression):
     def scores(factor):
         def loss(params, example):

@@ -128,7 +128,7 @@ def test_a_long_pause_stays_while_the_picture_goes_on(tmp_path, name, pause_at, 
     assert find_beeps(path) == pytest.approx(expected, abs=0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @needs_ffmpeg
 @pytest.mark.parametrize("offset", [0, 1000])
 @pytest.mark.parametrize("picture", ["", "-f lavfi -i color=s=16x16:r=25:d=2"])

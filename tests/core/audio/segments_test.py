@@ -44,6 +44,7 @@ def cut_in_half(path):
     return path
 
 
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize("suffix", [*SUFFIXES, "gsm"])
 def test_each_segment_is_what_reading_it_alone_gives(tmp_path, suffix):
     path = write(tmp_path, suffix)

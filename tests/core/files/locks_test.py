@@ -49,7 +49,7 @@ def test_the_work_of_a_killed_process_is_taken_over(tmp_path, start_worker):
     assert not locks.is_busy(tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("lock", [locks.sole_writer, locks.sole_writer_of_file])
 def test_a_second_writer_is_refused_until_the_first_is_killed(lock, tmp_path, start_worker):
     worker = start_worker(lock.__name__, tmp_path / "run")

@@ -258,7 +258,7 @@ REPEATED = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("encoding", REPEATED)
 def test_parquet_is_measured_as_it_unpacks(tmp_path, monkeypatch, encoding):
     cell, cell_type, options = REPEATED[encoding]

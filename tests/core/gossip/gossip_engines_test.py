@@ -228,7 +228,7 @@ def test_low_precision_parameters_travel_in_their_dtype():
     assert all(":bf16[" in line for line in permutes)
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_small_arrays_travel_as_one_message_on_devices(engine, order):

@@ -59,7 +59,7 @@ def test_learners_that_agree_stay_exactly(graph):
     assert_trees_equal(mixed, tree)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("dtype", [jnp.bfloat16, jnp.float16, jnp.float32])
 def test_keeps_dtypes(dtype, order):

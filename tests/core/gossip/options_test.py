@@ -82,7 +82,7 @@ def test_push_sum_checks_every_step():
         push_sum.push_sum(np.stack([good, [[1, 1], [0, 0]]]))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("options", "period", "momentum", "of_changes", "of_anchors"),
     [

@@ -34,7 +34,7 @@ def start(key):
     return loop.init_state(params, optimizer, key, num_learners=N)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_does_what_the_step_of_the_changing_topology_does(graph, engine, key):

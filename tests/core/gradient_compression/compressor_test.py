@@ -54,7 +54,7 @@ def test_reduce_keeps_shapes_dtypes_and_the_structure_of_its_state(name):
     jax.eval_shape(jax.vmap(reduce, axis_name="replica"), gossamer.replicate(arrays, 2))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", LISTED)
 def test_frozen_weights_stay_while_the_others_train(name):
     trained = train(LISTED[name], {"a": False, "b": True, "c": False})

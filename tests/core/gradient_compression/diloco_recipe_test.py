@@ -60,7 +60,7 @@ def by_loop(inner):
         yield np.mean(values), anchor, mean
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("inner", ["muon", "adamw", "adamw_fine_tuning"])
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_nodes_train_as_a_loop_over_workers_does(inner, local_batch, caplog):

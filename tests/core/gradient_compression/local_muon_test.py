@@ -16,7 +16,7 @@ def final_weights(program, num_steps):
     return jax.device_get(jax.tree.leaves(program.weights(program.train(range(num_steps))[0])))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_with_a_rate_of_1_a_program_gives_what_it_gave_with_the_muon_of_optax():
     mesh, clip = programs.make_mesh(2, 2), optax.clip_by_global_norm(0.1)
     muon = optax.contrib.muon(1e-2, weight_decay=0.1, adam_weight_decay=0.1, consistent_rms=0.2)

@@ -37,7 +37,7 @@ def average_in_numpy(vectors):
     return quantize(received.mean(axis=0)).ravel()[:size]
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("number", "engine", "magnitude"),
     [(1, "vmap", 1), (2, "pmap", 1e6), (3, "vmap", 1e-12), (8, "shard_map", 1), (2, "vmap", 0)],
@@ -58,7 +58,7 @@ def test_it_sends_a_quarter_of_the_bytes_of_four_bits_in_two_rounds(number):
     assert len(found.collectives) == 2
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("build", "sizes", "kind"),
     [

@@ -38,7 +38,7 @@ def assert_close(found, expected, names=SHAPES):
         np.testing.assert_allclose(found[name], expected[name], rtol=2e-5, atol=1e-6, err_msg=name)
 
 
-@pytest.mark.sampled(0, always=["False"])
+@pytest.mark.sampled(0, 0, always=["False"])
 @pytest.mark.parametrize("low_rank", [False, True])
 def test_adamw_follows_its_equations(low_rank):
     link = gossamer.low_rank(RATE) if low_rank else gossamer.scalecom(RATE)

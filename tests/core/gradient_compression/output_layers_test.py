@@ -37,7 +37,7 @@ def list_muon_shapes(optimizer, params):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize("name", MODELS)
 def test_no_array_with_an_axis_of_classes_gets_muon(name):
     model, inputs = MODELS[name]()

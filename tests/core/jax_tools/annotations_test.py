@@ -31,7 +31,7 @@ def test_moments_of_rows_and_columns_are_sharded_in_linen():
     assert shards == [(32, 1), (1, 32)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_annotated_module_of_nnx_gets_an_optimizer_and_keeps_its_annotation():
     with jax.set_mesh(make_mesh(2, 2)):
         metadata = {"out_sharding": ("fsdp", None)}

@@ -57,14 +57,13 @@ assert loss < 0.1
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="It restricts the process to two cores.")
+@pytest.mark.release
 @pytest.mark.parametrize(
     "first_line",
     [
-        pytest.param("", marks=pytest.mark.slow, id="make_mesh"),
-        pytest.param(
-            "gossamer.testing.simulate_devices(4); jax.devices()", marks=pytest.mark.release
-        ),
-        pytest.param("jax.config.update('jax_num_cpu_devices', 4)", marks=pytest.mark.release),
+        pytest.param("", id="make_mesh"),
+        "gossamer.testing.simulate_devices(4); jax.devices()",
+        "jax.config.update('jax_num_cpu_devices', 4)",
     ],
 )
 def test_a_plain_loop_finishes_on_two_cores(first_line):

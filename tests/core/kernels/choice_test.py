@@ -163,7 +163,7 @@ def test_jit_keeps_the_batch_sharded_on_automatic_axes(name):
 
 # The gradient of `layers.recurrence` is not written for explicit axes, with or without a kernel.
 @pytest.mark.parametrize("name", [x for x in CASES if x not in ("float lstm", "rounded lstm")])
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 2)
 def test_jit_keeps_the_batch_sharded_on_explicit_axes(name):
     prepare(name)
     mesh = gossamer.make_mesh((4,), ("data",), (jax.sharding.AxisType.Explicit,))

@@ -75,7 +75,7 @@ def test_gradient_equals_automatic_differentiation(problem, float64):
     )
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("either_platform")
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer):
@@ -106,7 +106,7 @@ def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer)
         assert all(jnp.any(leaf != 0) for leaf in jax.tree.leaves(gradients[3]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("axis_type", ["Manual", "Explicit"])
 def test_unrolled_blocks_and_their_remainder_on_a_sharded_batch(
     key, monkeypatch, float64, axis_type
@@ -146,7 +146,7 @@ def test_only_valid_frames_of_the_second_direction_are_flipped_and_so_are_gradie
         np.testing.assert_array_equal(found, expected)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_deployed_codes_give_the_same_bits_for_a_thousand_frames(key, quantizer):
@@ -196,7 +196,7 @@ def test_weights_alone_may_be_codes(problem):
     np.testing.assert_allclose(hidden, expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_frames_have_the_codes_that_the_recursion_saw(problem):
     hidden = jnp.tanh(problem[0][..., :3])
     quantizer = HIDDEN["per direction"]
@@ -249,7 +249,7 @@ def _equations(jaxpr):
                 yield from _equations(inner)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bfloat16_weights_leave_cells_and_gradients_in_float32(problem):
     projected, recurrent, state, weights = problem
 

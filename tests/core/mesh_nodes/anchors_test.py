@@ -81,7 +81,7 @@ def test_early_means_change_no_step_of_the_training(local_batch):
     assert_close(saved["kernel"], expected[steps_saved - 1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_outer_steps_inside_a_scan_beside_frozen_weights(monkeypatch):
     monkeypatch.setattr(exchange, "_LARGE_BYTES", 0)
     labels = {"kernel": "train", "frozen": "freeze"}

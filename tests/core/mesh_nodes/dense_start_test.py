@@ -17,7 +17,7 @@ SCHEDULE = optax.linear_schedule(1e-2, 0, 5)
 ADAM = optax.adamw(SCHEDULE, eps=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_compression_the_training_goes_on_as_it_would_have():
     mesh = make_mesh(2, 2)
     dense = programs.plain(ADAM, mesh, dense=True, spec=("fsdp",))
@@ -40,7 +40,7 @@ def test_small_arrays_keep_their_moments_and_the_schedule_its_step():
     assert carried == {("mu", "bias"), ("nu", "bias"), ("inner_state", "count"), ("3", "count")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_node_gets_the_moments_of_local_steps_also_in_nnx():
     mesh = make_mesh(2, 2, 2)
     dense = programs.with_nnx(ADAM, mesh, dense=True).state[1]

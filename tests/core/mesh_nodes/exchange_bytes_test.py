@@ -137,7 +137,7 @@ def check(name, num_nodes, annotation):
     assert bool(traffic.causes) == (needed >= 0.99 * traffic.dense_bytes), str(traffic)
 
 
-@pytest.mark.sampled(0, 1, always=["sparse_adamw-2-placed", "ring-2-placed", "diloco-3-placed"])
+@pytest.mark.sampled(0, 0, always=["sparse_adamw-2-placed", "ring-2-placed", "diloco-3-placed"])
 @pytest.mark.parametrize(("name", "num_nodes", "annotation"), list(list_cases()))
 def test_a_node_sends_what_the_algorithm_needs(name, num_nodes, annotation):
     check(name, num_nodes, annotation)

@@ -118,7 +118,7 @@ def test_lean_steps_and_gossip_take_as_little_on_h100s(case):
     subprocess.run([sys.executable, "-c", program], env=variables, cwd=ROOT, check=True)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["diloco", "muloco"])
 def test_a_state_is_made_for_more_weights_than_32_bits_count(name):
     shapes = {key: shape for key, (shape, _) in transformer(88, 8192).items()}

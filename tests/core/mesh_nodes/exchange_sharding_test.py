@@ -58,7 +58,7 @@ def count_all_to_all_bytes(optimizer, names, specs=PHYSICAL):
     return sum(x.sent * x.times for x in report.messages if x.kind == "all-to-all")
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "names"),
     [("diloco", LOGICAL), ("diloco", None), ("sparse_adamw", LOGICAL)],

@@ -73,6 +73,7 @@ def test_batch_normalization_is_that_of_each_node_and_is_named(remat):
     assert difference.startswith("batch statistics are those of a node's examples, at normaliz")
 
 
+@pytest.mark.release
 def test_batch_normalization_of_equinox_waits_for_no_message():
     norm, statistics = eqx.nn.make_with_state(eqx.nn.BatchNorm)(8, "batch", mode="batch")
 
@@ -90,6 +91,7 @@ def test_batch_normalization_of_equinox_waits_for_no_message():
     assert traffic.num_bytes == WEIGHTS.nbytes + 4  # and the loss
 
 
+@pytest.mark.release
 def test_clips_and_norms_of_a_nodes_gradient_are_named():
     clipped = optax.chain(optax.clip_by_global_norm(1.0), SPARSE)
     (*_, norm), traffic = build(squares, clipped, make_mesh(2, 1), log=optax.tree.norm)
@@ -106,7 +108,7 @@ def test_a_rate_of_1_sends_the_gradient_once_and_differs_in_nothing():
     assert (traffic.num_bytes, traffic.differences) == (WEIGHTS.nbytes + 4, ())
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_a_generator_divides_what_it_shards(kind):
     shard = jax.reshard if kind == "Explicit" else jax.lax.with_sharding_constraint
@@ -136,6 +138,7 @@ def test_a_shard_map_over_the_examples_sends_nothing(kind):
     assert traffic.num_bytes < traffic.dense_bytes / 50
 
 
+@pytest.mark.release
 def test_logits_of_a_sharded_vocabulary_stay_in_their_node():
     mesh = make_mesh(2, 4)
     table = jax.device_put(np.ones((1024, 32), "f4"), jax.NamedSharding(mesh, jax.P("fsdp")))
@@ -151,6 +154,7 @@ def test_logits_of_a_sharded_vocabulary_stay_in_their_node():
     assert traffic.num_bytes < traffic.dense_bytes / 50
 
 
+@pytest.mark.release
 def test_images_stay_in_their_node():
     layers = nn.Conv(32, (4, 4), 2), nn.Conv(32, (1, 1)), nn.ConvTranspose(4, (4, 4), (2, 2))
     model, images = nn.Sequential(layers), ROWS.reshape(16, 8, 8, 4)
@@ -211,6 +215,7 @@ def test_the_line_at_which_examples_can_no_longer_be_divided_is_named():
         build(loss, SPARSE, make_mesh(2, 1))
 
 
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:the step may send")
 def test_gamma_draws_what_it_draws_for_the_whole_batch():
     def loss(weights, rows):
@@ -235,7 +240,7 @@ LIBRARY_CALLS = {
 }
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", LIBRARY_CALLS)
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_calls_of_libraries_stay_in_their_node(name, local_batch, monkeypatch):

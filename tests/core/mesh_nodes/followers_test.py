@@ -69,7 +69,7 @@ RULES = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("step", RULES)
 def test_a_tree_in_the_step_follows_the_common_weights(step, kind):
@@ -78,7 +78,7 @@ def test_a_tree_in_the_step_follows_the_common_weights(step, kind):
     assert_saves(training)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("microbatches", [1, 2])
 def test_an_average_in_the_chain_has_the_shapes_of_the_weights(microbatches):
     optimizer = optax.chain(LOCAL, keep_average())
@@ -88,14 +88,14 @@ def test_an_average_in_the_chain_has_the_shapes_of_the_weights(microbatches):
     assert_saves(training)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gossip_takes_means_for_a_follower_although_none_are_asked_for():
     gossip = gossamer.dpsgd(SGD, gossamer.topology.ring(2), order="awc")
     training = Training(gossip, after, START, mean_every=None, local_batch=True)
     assert_follows(training.run(), RULES[after])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_several_steps_in_a_call_divide_the_move_evenly():
     def steps(tx, params, state, average, rows):
         first = params, state, average

@@ -39,7 +39,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.sampled(0, 8)
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("seed", sorted({*range(NUMBER), *RARE_SEEDS}))
 def test_a_generated_program_keeps_the_laws(seed):
     try:
@@ -51,6 +51,7 @@ def test_a_generated_program_keeps_the_laws(seed):
         pytest.skip(f"refused: {error}")
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("seed", range(NUM_FIXED_STEPS))
 def test_generated_metrics_are_right_or_named(seed):
     laws.check_metrics(seed)

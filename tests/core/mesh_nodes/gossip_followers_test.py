@@ -8,7 +8,7 @@ from ..replicas.generated import chains, parts
 from ..replicas.small_programs import OPTIONS, program
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.release
 @pytest.mark.parametrize("topology", [parts.ring, parts.exponential, parts.one_peer_exponential])
 def test_a_step_with_a_moving_average_trains_on_four_nodes(topology):
     options = dataclasses.replace(OPTIONS, topology=topology)

@@ -14,7 +14,7 @@ from .programs import make_mesh
 SHAPES = {"kernel": (37, 64), "odd": (33, 35), "bias": (3,)}
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.filterwarnings("ignore:this optimizer saves no bytes")
 @pytest.mark.parametrize(
     ("graph", "order", "kind", "devices", "messages"),

@@ -11,8 +11,7 @@ from gossamer.testing import training
 from . import idioms
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(40))
 def test_a_program_of_random_idioms_means_what_it_meant(seed):
     names = idioms.choose(seed)
@@ -47,8 +46,7 @@ JOINS_EXAMPLES = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.filterwarnings("ignore:`local_batch` divides all arrays")  # the unused class weights
 def test_with_independent_examples_both_meanings_agree(seed, monkeypatch):

@@ -35,7 +35,7 @@ def train(local_metrics, has_guard=False):
     return carry, loss, gossamer.measure_traffic(step, *carry, BATCHES[0], mesh=mesh)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_local_metrics_remove_the_wait_of_an_ordinary_step_and_change_no_weight():
     (local, own_loss, fewer), (expected, loss, more) = train(True), train(False)
     assert (fewer.ordinary_step_messages, more.ordinary_step_messages) == (0, 1)

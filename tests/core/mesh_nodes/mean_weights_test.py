@@ -52,7 +52,7 @@ def count_dense_steps(traffic, mesh):
     return traffic.num_bytes / (2 * (num_nodes - 1) / num_nodes * weight_bytes)
 
 
-@pytest.mark.sampled(0, 1, always=["replicated-Auto-diloco"])
+@pytest.mark.sampled(0, 0, always=["replicated-Auto-diloco"])
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("layout", LAYOUTS)
@@ -87,7 +87,7 @@ def test_a_state_on_the_host_or_without_boxes_has_the_same_mean():
             np.testing.assert_allclose(mean, expected[name], atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_continuing_from_the_mean_model_sends_each_element_once(monkeypatch):
     monkeypatch.setattr(notes, "find_shares", lambda text: set())  # counts rare branches in full
     mesh, tx, params, state, _ = set_up("replicated")

@@ -39,6 +39,7 @@ def ragged(weights, rows):
     return jax.lax.ragged_dot(rows @ weights, weights[None], jnp.array([len(rows)])).mean()
 
 
+@pytest.mark.release
 def test_the_first_row_is_a_nodes_own_or_the_step_is_told():
     """A loader gives [nodes, examples, ...], and each node's examples move a row of their own."""
     batch = np.zeros((2, 8, WIDTH), "f4")

@@ -136,13 +136,13 @@ def test_one_machine_takes_its_devices_or_simulates_them(monkeypatch):
         assert gossamer.make_mesh((2, 4), ("data", "fsdp")) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_new_process_needs_no_setting():
     code = "import gossamer; print(gossamer.make_mesh((2, 3), ('a', 'b')).size)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "6\n"
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("axes", "of_optimizer", "of_across_nodes"),
     [

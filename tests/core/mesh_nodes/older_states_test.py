@@ -29,6 +29,7 @@ def in_older_layout(state):
     return as_nested_dicts({x: leaf for x, leaf in leaves if not {SKIPS, FINGERPRINT} & set(x)})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_the_mean_model_stays_if_the_template_freezes_a_weight(name):
     unmasked = optax.chain(OPTIMIZERS[name], optax.freeze({"base": False, "kernel": False}))

@@ -20,7 +20,7 @@ from .programs import make_mesh
 WEIGHTS = np.zeros((64, 64), np.float32)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_a_device_holds_only_its_shard_of_its_nodes_residual(kind):
     program = programs.with_nnx(gossamer.sparse_adamw(1e-2), make_mesh(2, 2, 2, kind=kind))
@@ -30,7 +30,7 @@ def test_a_device_holds_only_its_shard_of_its_nodes_residual(kind):
         assert (residuals, skips) == ([(1, 128, 128)] * 3, (1, 3))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_flax_finds_the_nodes_in_the_annotations():
     mesh = make_mesh(2, 4)
     optimizer = gossamer.across_nodes(gossamer.sparse_adamw(1e-2), mesh)
@@ -90,7 +90,7 @@ def test_a_checkpoint_of_nnx_resumes_bit_for_bit(tmp_path):
     chex.assert_trees_all_equal(*ends)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_microbatches_send_no_gradients_and_add_up_to_one_batch():
     sparse, mesh = gossamer.sparse_adamw(1e-2), make_mesh(2, 1)
     program = programs.plain(optax.MultiSteps(sparse, 3), mesh)
@@ -109,7 +109,7 @@ def test_microbatches_send_no_gradients_and_add_up_to_one_batch():
     assert found[1].gradient_step == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_mask_of_weight_decay_sees_the_users_names():
     def decays(weights):
         return jax.tree.map_with_path(lambda path, _: path[-1].key == "out", weights)

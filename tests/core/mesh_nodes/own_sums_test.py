@@ -46,7 +46,7 @@ def build(mesh, **options):
     return optimizer, jax.jit(gossamer.per_node(step, mesh, batch=3, mean_every=None, **options))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(("local_batch", "kind"), [(False, "Auto"), (True, "Explicit")])
 def test_a_sum_among_the_arguments(local_batch, kind):
     mesh = make_mesh(2, 2, kind=kind)

@@ -23,8 +23,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", OPTIMIZERS)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_the_mean_model_is_that_of_the_learners(name, kind):
@@ -38,7 +37,7 @@ def test_the_mean_model_is_that_of_the_learners(name, kind):
     chex.assert_trees_all_close(found, expected, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_local_steps_send_a_hundredth_and_take_no_further_mean():
     traffic = programs.plain(gossamer.local_steps(SGD, 100), make_mesh(2, 4)).traffic()
     loss_of_each_device = 4 * 4
@@ -93,7 +92,7 @@ def test_two_trees_that_could_both_be_the_weights_are_refused():
         gossamer.mean_model(weights, SGD.init(weights))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("optimizer", "mean_every", "share"),
     [
@@ -126,7 +125,7 @@ def test_whenever_a_program_ends_its_weights_have_most_of_the_steps(optimizer, m
     np.testing.assert_array_equal(lag[regular], steps[regular] % 100)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_twins_and_a_target_network_are_told_apart():
     mesh, rows = make_mesh(2, 1), np.float32([[1, 2], [3, 8]])
     averaged = gossamer.local_steps(SGD, 1, learning_rate=1.0, momentum=0)

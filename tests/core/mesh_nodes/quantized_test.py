@@ -43,7 +43,7 @@ def assert_descends(model, moved, loss, expected):
     ("network", "rounding", "weights"),
     [(x, y, z) for x in NETWORKS for y in ROUNDINGS for z in DESCENTS],
 )
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_the_first_step_is_that_of_one_device(network, rounding, weights):
     model, mesh = build(network, rounding), make_mesh()
     expected = jax.jit(jax.value_and_grad(model.loss))(model.params, model.batch)
@@ -68,7 +68,7 @@ def test_the_first_step_is_that_of_one_device(network, rounding, weights):
         ("convolutions", "trainable", "Explicit"),
     ],
 )
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_the_devices_of_a_node_keep_their_examples(network, rounding, kind):
     model, mesh = build(network, rounding), make_mesh(2, kind)
     with jax.set_mesh(mesh):
@@ -84,7 +84,7 @@ def test_the_devices_of_a_node_keep_their_examples(network, rounding, kind):
 
 
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_learners_together_take_the_step_of_one_device(engine):
     model, optimizer = build("dense", "w4a4"), METHODS["gossip"]
     step = gossamer.parallelize(programs.make_step(model.loss, optimizer), 2, engine=engine)

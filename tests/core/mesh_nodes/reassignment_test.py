@@ -19,7 +19,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_training_goes_on_from_the_mean_model_as_if_it_were_not_assigned(name, kind):
@@ -32,7 +32,7 @@ def test_training_goes_on_from_the_mean_model_as_if_it_were_not_assigned(name, k
         chex.assert_trees_all_close(params, gossamer.mean_model(*undisturbed[:2]), atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_change_between_steps_shifts_the_nodes_and_a_reset_is_noted(caplog):
     training = Training(OPTIMIZERS["gossip"], mean_every=None)
     params, state, _ = training.run()[-1]
@@ -44,7 +44,7 @@ def test_another_change_between_steps_shifts_the_nodes_and_a_reset_is_noted(capl
     assert "To reset the optimizer" in caplog.text
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("rate", [2e-6, 1e-7])
 def test_assigning_the_mean_model_applies_small_updates_once(rate, kind):
@@ -61,7 +61,7 @@ def test_assigning_the_mean_model_applies_small_updates_once(rate, kind):
     assert np.linalg.norm(params["kernel"] - expected["kernel"]) < 0.01 * movement
 
 
-@pytest.mark.sampled(0, 6)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("magnitude", "move", "drift"),
     [

@@ -30,7 +30,7 @@ def test_only_what_leaves_a_node_counts():
     assert (inside.num_bytes, inside.num_messages) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dense_bytes_are_those_of_the_dense_program():
     mesh = make_mesh(4, 1)
     dense = programs.plain(optax.adam(0.1), mesh, dense=True).traffic()
@@ -44,7 +44,7 @@ def test_dense_bytes_are_those_of_the_dense_program():
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_arrays_that_miss_their_rate_are_named():
     optimizer = gossamer.sparse_adamw(0.1, rate=1000, compressor=gossamer.power_sgd())
     misses = programs.plain(optimizer, make_mesh(2, 1)).traffic().misses
@@ -80,7 +80,7 @@ def test_steps_that_are_not_those_of_the_training_are_refused():
         gossamer.measure_traffic(jax.jit(lambda x: x + 1), np.ones(2), mesh=make_mesh(2, 1))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_step_of_equinox_is_counted():
     traffic = programs.equinox(gossamer.sparse_adamw(0.1, rate=128), make_mesh(2, 1)).traffic()
     assert traffic.dense_bytes == 4 * 2 * (256 * 256 + 256)
@@ -103,7 +103,7 @@ def test_a_step_of_pmap_is_counted_and_a_forgotten_pmean_named(keeps_pmean):
     assert ("most is sent by the all-reduce of 16,384 bytes" in str(traffic)) == keeps_pmean
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_messages_outside_the_optimizer_are_named():
     mesh = make_mesh(2, 1)
     program = programs.plain(gossamer.sparse_adamw(0.1), mesh)

@@ -56,7 +56,7 @@ def check_means(found, saved, template):
         np.testing.assert_allclose(array, expected, rtol=1e-6, strict=True)
 
 
-@pytest.mark.sampled(0, 3)
+@pytest.mark.release
 @pytest.mark.parametrize("name", TRANSFORMS)
 def test_the_loss_shows_no_step_from_four_nodes_to_two_and_back(name, tmp_path):
     four, two = (Training(TRANSFORMS[name](n), n) for n in (4, 2))
@@ -99,7 +99,7 @@ CONSERVING = {
 }
 
 
-@pytest.mark.sampled(1, 8)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", CONSERVING)
 def test_every_gradient_of_the_old_nodes_arrives_on_every_new_one(name):
     def linear(weights, rows):  # whose gradient does not depend on the weights
@@ -118,7 +118,7 @@ def test_every_gradient_of_the_old_nodes_arrives_on_every_new_one(name):
     np.testing.assert_allclose(total + kernels, 0, atol=5e-5)
 
 
-@pytest.mark.sampled(1, 5)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", [name for name in TRANSFORMS if name != "groups"])
 def test_a_single_node_hands_on_and_takes_back_its_state(name):
     one, four = (Training(TRANSFORMS[name](n), n).first_state for n in (1, 4))
@@ -127,7 +127,7 @@ def test_a_single_node_hands_on_and_takes_back_its_state(name):
     chex.assert_trees_all_close(*jax.device_get((found, saved)), rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_as_many_nodes_get_every_bit_and_whatever_else_was_saved(tmp_path):
     old, new = (Training(changing_graph(4), 4, size).first_state for size in (1, 2))
     saved = {"state": filled(old), "key": jax.random.key(7), "epoch": 3, "order": np.arange(4)}
@@ -139,7 +139,7 @@ def test_as_many_nodes_get_every_bit_and_whatever_else_was_saved(tmp_path):
     chex.assert_trees_all_equal(*jax.device_get((found, saved)))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("storage", ["orbax", "msgpack"])
 def test_a_train_state_of_linen_is_restored_into_shapes(storage, tmp_path):
     old, new = (
@@ -154,7 +154,7 @@ def test_a_train_state_of_linen_is_restored_into_shapes(storage, tmp_path):
     check_means(gossamer.from_checkpoint(checkpoint, new), saved, new)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_the_state_of_nnx_is_restored(kind, tmp_path):
     old, new = (

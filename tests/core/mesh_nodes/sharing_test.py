@@ -41,7 +41,7 @@ CASES = [(method, mask) for method in METHODS for mask in ("around", "before", "
 CASES += [("gossip", "masked"), *((x, "inside") for x in ("local_steps", "lean_steps", "gossip"))]
 
 
-@pytest.mark.sampled(0, 3)
+@pytest.mark.release
 @pytest.mark.parametrize(("method", "mask"), CASES)
 def test_a_frozen_array_is_shared(method, mask):
     build, share = METHODS[method]
@@ -75,7 +75,7 @@ def test_a_frozen_gradient_that_enters_the_norm_is_still_averaged():
     assert training.traffic().dense_bytes == KERNEL_BYTES + START["base"].nbytes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_stopped_gradient_is_no_part_of_the_baseline():
     def step(tx, params, opt_state, other, rows):
         def of_kernel(w):
@@ -87,7 +87,7 @@ def test_a_stopped_gradient_is_no_part_of_the_baseline():
     assert Training(gossamer.local_steps(SGD, 2), step).traffic().dense_bytes == KERNEL_BYTES
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["local_steps", "muloco"])
 def test_under_a_mask_the_step_returns_the_weights_of_the_last_synchronization(name):
     local = {"local_steps": gossamer.local_steps(SGD, 5), "muloco": gossamer.muloco(0.01, rate=35)}

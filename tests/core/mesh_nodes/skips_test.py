@@ -49,7 +49,7 @@ def test_only_a_state_of_across_nodes_has_counts():
         gossamer.count_skipped(OPTIMIZERS["gossip"].init(GOOD))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
     training = Training(optax.MultiSteps(OPTIMIZERS["sparse_sgd"], 2))
     found = training.run([np.nan * GOOD] * 2 + [GOOD] * 2)[-1][0]
@@ -57,7 +57,7 @@ def test_a_bad_microbatch_does_not_stay_in_the_accumulated_gradient():
     assert np.any(found["kernel"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_default_step_can_be_serialized(set_jax_cache):
     set_jax_cache(False)  # XLA loses the kernels if it serializes a program from the cache.
     name, optimizer = "jax.experimental.serialize_executable", gossamer.diloco(0.1)
@@ -86,6 +86,6 @@ assert "jax.experimental.serialize_executable" not in sys.modules
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ordinary_imports_do_not_turn_the_warning_off():
     subprocess.run([sys.executable, "-c", ORDINARY_IMPORTS], check=True)

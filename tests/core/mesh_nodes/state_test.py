@@ -66,7 +66,7 @@ def test_a_partition_spec_stays_one():
     assert own["out_sharding"] == jax.P("learner", None, "fsdp")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_pickled_state_of_nnx_resumes_bit_for_bit():
     mesh = make_mesh(2)
     transform = gossamer.across_nodes(gossamer.local_steps(optax.sgd(0.1, 0.9), 3), mesh)
@@ -136,7 +136,7 @@ HYPERPARAMS = {  # an optimizer, and the way from its state to the injected one
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", HYPERPARAMS)
 def test_an_assigned_learning_rate_takes_effect(name):
     optimizer, find_injected = HYPERPARAMS[name]
@@ -152,7 +152,7 @@ def test_an_assigned_learning_rate_takes_effect(name):
     assert largest_move(0.5) == pytest.approx(2 * largest_move(0.25)) != 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_reduce_on_plateau_sets_the_rate_of_diloco_and_the_nodes_still_synchronize():
     make = optax.inject_hyperparams(gossamer.diloco, static_args=("sync_every", "bits"))
     training = Training(make(1e-2, inner="adamw", sync_every=4, bits=32))
@@ -166,7 +166,7 @@ def test_reduce_on_plateau_sets_the_rate_of_diloco_and_the_nodes_still_synchroni
     assert max(abs(x).max() for x in jax.tree.leaves(carry[1].node_offsets)) < 1e-6
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["diloco", "muloco", "local_steps"])
 @pytest.mark.parametrize("wrapper", ["schedule_free", "mechanize"])
 def test_a_wrapper_that_rescales_outer_steps_is_refused(wrapper, name):

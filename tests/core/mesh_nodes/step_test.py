@@ -89,7 +89,7 @@ def test_a_hundredth_of_the_bytes_trains_and_leaves_the_shardings(idiom):
         assert new.is_equivalent_to(old, ndim)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("spec", [(), ("fsdp",)])
 def test_specs_are_inferred(spec):
     """A device sends a byte of index and four of value for each 128 of its own elements."""
@@ -127,13 +127,13 @@ def test_weights_in_bfloat16_stay_so_and_train():
     assert metrics[-1]["loss"] < 0.8 * metrics[0]["loss"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_equinox_with_a_compressor():
     _, metrics = build("equinox", gossamer.sparse_adamw(3e-2)).train(range(6))
     assert metrics[-1]["loss"] < 0.95 * metrics[0]["loss"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_processes_train_as_one(free_address):
     command = [sys.executable, str(ELSEWHERE), "process", free_address()]
     options = {"stdout": subprocess.PIPE, "text": True}
@@ -237,7 +237,7 @@ def test_returning_gradients_warns():
         run_small(lambda rows, gradient: gradient, rows=np.ones((2, 2048), np.float32))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tied_weights_and_batch_statistics_of_nnx():
     class Model(nnx.Module):
         def __init__(self):

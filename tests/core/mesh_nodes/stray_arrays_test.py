@@ -8,7 +8,7 @@ import gossamer
 from .regression import Training
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_first_step_changes_no_sharding_of_the_state():
     training = Training(gossamer.low_rank_adamw(1e-3), 2, 2)
     (_, state), _ = training.train(training.first_state, [0])

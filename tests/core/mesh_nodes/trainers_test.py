@@ -60,7 +60,7 @@ def local_sgd(mesh):
     return gossamer.across_nodes(gossamer.local_steps(SGD, ROUND), mesh)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:'sharding_names' is deprecated")  # with any optimizer
 def test_a_pure_state_of_nnx_that_is_sharded_by_logical_rules():
     """As in MaxText, whose scanned layers have their names under two keys."""
@@ -105,7 +105,7 @@ def test_a_pure_state_of_nnx_that_is_sharded_by_logical_rules():
     assert_losses_of_a_loop(losses)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_named_arrays_with_weights_in_a_shard_map(monkeypatch):
     """As in Levanter, which also shards the state inside the step and passes on its objective."""
     monkeypatch.setitem(sys.modules, "haliax", named_arrays)
@@ -148,7 +148,7 @@ def test_named_arrays_with_weights_in_a_shard_map(monkeypatch):
     assert_losses_of_a_loop(losses)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_module_that_sums_gradients_and_an_update_under_a_condition():
     """As in tunix, which changes its modules in place and binds them to the step."""
     mesh = make_mesh(NODES, 2)

@@ -12,7 +12,7 @@ from .small_steps import SGD, START, Training, update
 LOCAL = gossamer.local_steps(SGD, 4, lean=True)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_a_guard_sends_only_the_loss(local_batch):
     def step(tx, params, state, other, rows):
@@ -29,7 +29,7 @@ PROJECTIONS = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("project", PROJECTIONS.values(), ids=PROJECTIONS)
 def test_only_a_projected_array_is_averaged_and_the_report_names_it(project):
     def step(tx, old, state, other, rows):

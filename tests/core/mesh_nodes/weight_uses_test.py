@@ -64,7 +64,7 @@ def list_matrices(step, arguments):
     return {x.what for x in facts if isinstance(x, notes.Difference) and " takes " in x.what}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_first_update_matches_that_with_explicit_axes():
     def first_update(**options):
         step, arguments = build(loss, PARAMS, gossamer.diloco(1e-2, **options))
@@ -116,7 +116,7 @@ def test_matrices_are_found_in_any_step(name, caplog):
     assert "diloco" not in caplog.text
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("policy", [gossamer.low_bits(4, 8), gossamer.q4_0()], ids=["w4a8", "q4_0"])
 def test_matrices_are_found_in_a_quantized_model(policy):
     quantized = gossamer.quantize(loss, policy)
@@ -125,7 +125,7 @@ def test_matrices_are_found_in_a_quantized_model(policy):
     assert all(found(name, shape) == axes for name, (shape, axes) in ARRAYS.items())
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("key", ["annotated", "unboxed", "experts"])
 def test_one_einsum_over_all_experts_does_not_join_them(key):
     def mixture(params, x):
@@ -144,7 +144,7 @@ def test_one_einsum_over_all_experts_does_not_join_them(key):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_members_of_an_ensemble_stay_apart_and_heads_do_not():
     def model(params, x):
         critics, attention = params["critics"], params["attention"]
@@ -173,7 +173,7 @@ def language_params(num_outputs):
     return {name: np.ones(shape, "f4") for name, shape in shapes.items()}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_arrays_that_would_change_their_optimizer_keep_it_and_are_logged():
     params = language_params(200)
     named = r"gains \(a stack of vectors\), last \(the output layer\), words \(an embedding table\)"
@@ -188,7 +188,7 @@ def test_arrays_that_would_change_their_optimizer_keep_it_and_are_logged():
     assert "AdamW takes gains, last, words" in list_matrices(*build(language_model, params, remedy))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_small_classifier_gets_a_notice_and_a_last_hidden_layer_nothing(caplog):
     def two_layers(reduce, params, x):
         return reduce(jnp.tanh(x @ params[0]) @ params[1], axis=-1).mean()

@@ -22,7 +22,7 @@ def base(tmp_path_factory):
     return checkpoints.write(tmp_path_factory.mktemp("lora") / "base", classes=("no", "yes"))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("layers", "options", "logits"),
     [

@@ -116,7 +116,7 @@ def test_every_operator_has_a_generator():
     assert set(GENERATORS) == {*_interpreter.OPERATORS, "If"} - {_masking.MASKED_SOFTMAX}
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("operator", ["Gather", "GRU", "If", "LSTM", "Mul", "Resize"])
 def test_a_few_random_nodes(operator, tmp_path):
     assert sum(compare(operator, seed, tmp_path / "node.onnx") for seed in range(4))

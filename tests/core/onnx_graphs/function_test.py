@@ -160,7 +160,7 @@ def test_a_lookup_allows_every_transformation(tmp_path):
     np.testing.assert_array_equal(gradient["table"][:, 0], np.bincount(ids))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:The network computes in float64")
 def test_numbers_of_64_bits_give_their_result_or_its_remedy(tmp_path):
     b = Builder()

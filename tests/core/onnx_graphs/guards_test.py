@@ -63,6 +63,7 @@ def low_bits_of_a_hash(b):
     return np.array([0, 1, 30_001, 5003])
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "build",
     [doubles_cast_at_once, logarithm_of_zero_not_chosen, large_numbers_clipped],

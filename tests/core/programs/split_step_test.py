@@ -43,7 +43,7 @@ def train(step, state, batches=BATCHES):
     return jax.device_get((state._replace(key=None), history))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "auto"])
 def test_a_further_shape_compiles_only_the_gradient(engine):
     step = gossamer.parallelize(make_step(varying_shapes=True), N, engine=engine)
@@ -80,7 +80,7 @@ def batches_and_results():
     return batches, train(gossamer.parallelize(make_step(), N), start(), batches)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", MAPS)
 def test_results_and_skips_are_those_of_one_program(name, batches_and_results):
     batches, expected = batches_and_results
@@ -90,7 +90,7 @@ def test_results_and_skips_are_those_of_one_program(name, batches_and_results):
     chex.assert_trees_all_close((state, history), expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("donated", [(), 0])
 def test_the_state_is_donated_only_if_asked(donated):
     step = gossamer.parallelize(make_step(varying_shapes=True), N, donate_argnums=donated)
@@ -107,7 +107,7 @@ def test_lowering_shows_the_whole_step():
     assert "collective_permute" in text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("saves_memory", [False, True])
 def test_the_commands_compile_the_optimizer_once(saves_memory, tmp_path):
     task = Task(

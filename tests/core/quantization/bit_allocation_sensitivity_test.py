@@ -60,7 +60,7 @@ def max_abs_quantizers():
     return {path: quantizers.max_abs(bits) for path, bits in BITS.items()}
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("compile_loss", [False, True])
 @pytest.mark.parametrize("mode", ["only", "all_but"])
 def test_sensitivity_is_that_computed_by_hand(mode, compile_loss):
@@ -90,7 +90,7 @@ def test_both_modes_agree_on_one_tensor():
     assert only.loss_change == -all_but.loss_change != 0
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "quantizer",
     [
@@ -152,7 +152,7 @@ def test_candidate_errors_are_those_computed_by_hand():
             np.testing.assert_allclose(change, expected, rtol=1e-6, atol=tolerance)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sawb_becomes_max_abs_where_it_is_not_defined():
     sawb = quantizers.sawb_plus(4, granularity.CHANNEL)
     assert ba.with_bits(sawb, 6) == quantizers.sawb_plus(6, granularity.CHANNEL)

@@ -31,7 +31,7 @@ def test_maximum(axes):
     np.testing.assert_array_equal(found, np.abs(x).max(axis=axes, keepdims=axes is not None))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("axes", AXES)
 @pytest.mark.parametrize("percentile", [51.0, 90.0, 99.9, 100.0])
 def test_percentiles(percentile, axes, float64):
@@ -48,7 +48,7 @@ def test_percentiles(percentile, axes, float64):
     np.testing.assert_allclose(high, expected_high, rtol=1e-10, atol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_default_percentile_leaves_one_in_a_thousand_outside():
     x = jnp.arange(-1000.0, 1001.0)
     low, high = calibration.percentile_range(x)
@@ -56,7 +56,7 @@ def test_default_percentile_leaves_one_in_a_thousand_outside():
     assert int(jnp.sum(jnp.abs(x) > calibration.percentile_clip(x))) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("sign", [1.0, -1.0])
 def test_range_includes_zero(sign):
     x = jnp.asarray(sign * (1.0 + np.abs(heavy_tailed())))
@@ -67,7 +67,7 @@ def test_range_includes_zero(sign):
         assert np.all(sign * np.asarray(outer) > 1.0)
 
 
-@pytest.mark.sampled(0, 5)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("bits", range(2, 9))
 def test_least_squared_error_of_all_clips_on_the_grid(bits):
     x = heavy_tailed((500, 3))

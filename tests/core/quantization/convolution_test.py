@@ -54,7 +54,7 @@ def test_of_numbers(name):
     np.testing.assert_allclose(found, loops(x, kernel, *options.values()), rtol=0, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", SHAPES)
 def test_of_codes_is_exact(name):
     generator = np.random.default_rng(1)
@@ -69,7 +69,7 @@ def test_of_codes_is_exact(name):
     np.testing.assert_array_equal(found, sums * (np.float32(0.5) * scale))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_long_sums_of_eight_bits_are_cut_into_exact_ones():
     x = np.full((1, 3, 3, 512), 127)
     kernel = np.full((3, 3, 512, 1), 127)

@@ -32,7 +32,7 @@ def relative_error(found, expected):
     return np.linalg.norm(found - expected) / np.linalg.norm(expected)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", QUANTIZERS)
 def test_activations_pass_a_site_that_was_calibrated_on_zeros(name):
     network = quantize_inputs(lambda params, x: x @ params["kernel"], QUANTIZERS[name])
@@ -52,7 +52,7 @@ def test_a_first_hidden_state_of_zeros_does_not_widen_a_small_range():
     np.testing.assert_allclose(jax.tree.leaves(clips), [np.abs(inputs[:-1]).max()], rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", QUANTIZERS)
 def test_a_weight_that_starts_at_zero_learns_at_once(name):
     quantizer, optimizer = QUANTIZERS[name], optax.adam(1e-3)

@@ -33,7 +33,7 @@ def test_the_rows_that_are_left_are_fitted_anew_after_each_one(layer):
     np.testing.assert_array_equal(gptq.round_matrix(QUANTIZER, weight, inputs).codes, codes)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_outputs_are_closer_than_those_of_the_nearest_codes(layer):
     weight, inputs = layer
     found = dequantize(gptq.round_matrix(QUANTIZER, weight, inputs))

@@ -66,7 +66,7 @@ def test_reduces_each_block_alone(kind, shape):
     np.testing.assert_array_equal(KINDS[kind].squeeze(largest), expected)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_unsqueezed_values_meet_the_elements_of_their_block(kind, shape):

@@ -68,7 +68,7 @@ def flat(tree):
 # Application.
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_first_clips_are_those_of_the_quantizers():
     params = make_params()
     clips = fake_quantize(POLICY).init(params)
@@ -110,7 +110,7 @@ def test_an_empty_policy_is_the_identity():
     assert all(map(lambda one, other: one is other, *map(jax.tree.leaves, (found, params))))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_quantizing_changes_nothing_but_the_result():
     """Nothing is patched: parameters, clips and a second model in float are as before."""
 
@@ -135,7 +135,7 @@ def test_quantizing_changes_nothing_but_the_result():
         assert np.abs(outputs - plain[0]).max() > 0.1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_compiles_once():
     transform, traces = fake_quantize(POLICY), []
 

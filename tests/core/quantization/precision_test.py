@@ -87,7 +87,7 @@ def test_float32_models_and_cpus_keep_float32(dtype, platform):
     assert not work["bf16"]
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("case", ["stack", "float inputs", "convolution"])
 def test_an_accelerator_computes_what_a_cpu_does(case, monkeypatch):
     function, leading, policy = CASES[case]

@@ -64,7 +64,7 @@ def test_outside_of_jit_a_function_may_branch_on_values():
     np.testing.assert_allclose(found, jax.jit(gossamer.deployed(dense))(packed, X), atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("encodes_first", [False, True])
 def test_the_first_call_decides(encodes_first):
     params, network = draw_autoencoder(), gossamer.quantize(autoencoder, activation_bits=8)
@@ -84,7 +84,7 @@ def test_replicas_are_not_packed():
         gossamer.pack_model(network, gossamer.replicate(params, 2))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_weight_behind_a_custom_derivative_meets_rounded_inputs():
     reverse_gradient = jax.custom_gradient(lambda w: (w, lambda g: -g))
 

@@ -40,7 +40,7 @@ def product(x, w):
     return matmul(X8.codes({}, x), W8.codes({}, w))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("subscripts", "shapes"),
     [
@@ -243,7 +243,7 @@ def dense(params, x):
     return x @ params["w"]
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("weights", "activations"),
     [
@@ -333,7 +333,7 @@ def test_a_quantizer_that_does_not_fit_names_the_weight():
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_sharded_weights_stay_so(kind):
     mesh = jax.make_mesh((2,), ("model",), (getattr(jax.sharding.AxisType, kind),))

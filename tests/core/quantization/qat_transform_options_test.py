@@ -38,6 +38,7 @@ def test_the_first_step_tells_rounded_weights_from_changed_ones():
         np.testing.assert_array_equal(state.float_params["kernel"], expected["kernel"])
 
 
+@pytest.mark.release
 def test_half_precision_weights_have_float32_gradients_and_momenta():
     tx = wrap(optax.chain(optax.scale(-1 / 3), optax.trace(0.5)))
     params, gradients = optax.tree.cast((PARAMS, ONES), jnp.bfloat16)
@@ -50,6 +51,7 @@ def test_half_precision_weights_have_float32_gradients_and_momenta():
     np.testing.assert_allclose(state.float_params["kernel"], expected, atol=1e-6)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("dtype", [jnp.bfloat16, jnp.float16])
 def test_unquantized_half_precision_parameters_add_up_small_updates(dtype):
     tx, ones = wrap(optax.sgd(-1e-4)), optax.tree.cast(ONES, dtype)

@@ -37,6 +37,7 @@ def test_averaged_weights_give_a_file_for_a_module_of_linen(tmp_path):
     check_file(gossamer.pack_model(tx, {"kernel": KERNEL}), module, X @ by_gguf(KERNEL), tmp_path)
 
 
+@pytest.mark.release
 def test_linen_gets_its_trained_statistics(tmp_path):
     module = nn.Sequential([nn.Dense(32), nn.BatchNorm(use_running_average=True)])
     start = jax.jit(module.init)(jax.random.key(0), X)

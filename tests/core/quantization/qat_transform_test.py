@@ -68,7 +68,7 @@ def test_it_trains_as_a_loop_that_takes_gradients_at_the_weights_of_gguf():
     jax.tree.map(close, params, round_by_gguf(floats))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["rotated", "masked"])
 def test_it_trains_and_packs_as_a_model_with_that_policy(kind):
     if kind == "rotated":
@@ -90,7 +90,7 @@ def test_it_trains_and_packs_as_a_model_with_that_policy(kind):
     close(jax.jit(small.apply)(small.params, X), apply(params, X))
 
 
-@pytest.mark.sampled(0, 1, always=["shard_map"])
+@pytest.mark.sampled(0, 0, always=["shard_map"])
 @pytest.mark.parametrize("engine", ["pmap", "shard_map"])
 def test_sparse_gradients_and_gossip_act_on_the_float_weights(engine):
     sparse = optax.chain(gossamer.scalecom(4, axis_name="node"), optax.sgd(1.0))
@@ -174,7 +174,7 @@ def test_weights_keep_their_explicit_sharding_and_may_be_python_numbers(spec):
             close(rounded["kernel"], by_gguf(PARAMS["kernel"]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rotated_weights_on_explicit_axes_are_rounded_as_on_one_device():
     params, product = {"kernel": draw(64, 128)}, lambda params, x: x @ params["kernel"]
     tx = gossamer.straight_through(optax.sgd(0.0), product, X)
@@ -214,7 +214,7 @@ def test_shards_that_were_updated_apart_are_packed_with_their_codes():
         jax.eval_shape(map_over_inputs(tx.init, spec, state_specs), kernel)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_shards_keep_the_groups_of_gguf_or_are_told():
     product = map_over_inputs(sum_of_shards, (jax.P("model"), jax.P(None, "model")), jax.P())
     wrap = functools.partial(gossamer.straight_through, optax.sgd(1.0), policy=gossamer.q4_0())
@@ -231,7 +231,7 @@ def test_shards_keep_the_groups_of_gguf_or_are_told():
         gossamer.round_weights(network, params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_optimizers_of_nnx_and_equinox_take_it():
     module = nnx.Linear(64, 32, rngs=nnx.Rngs(0))
     graph, expected = nnx.graphdef(module), by_gguf(module.kernel[...])
@@ -251,7 +251,7 @@ def test_the_optimizers_of_nnx_and_equinox_take_it():
     close(weight.T, by_gguf(module.layers[0].weight.T))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("has_own_weights", [False, True])
 def test_nodes_of_a_mesh_train_as_learners_do(has_own_weights):
     if has_own_weights:

@@ -12,7 +12,7 @@ CODES = np.array([-2, -2, -1, 0, 2, 3, 3])
 INSIDE = np.array([False, False, True, True, True, False, False])
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("residual", [True, False])
 def test_derivatives_of_the_product_with_the_scale(residual):
     def values(x, scale, low, high):
@@ -46,7 +46,7 @@ def test_passing_reaches_every_value_and_nothing_else():
     assert by_scale == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_compiled_codes_are_those_of_single_operations(key):
     scale = jnp.float32(0.3)

@@ -93,7 +93,7 @@ def test_gradients_of_learned_step_size():
     np.testing.assert_allclose(found, expected, rtol=1e-6, atol=2.0**-20)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["sawb", "sawb_plus", "max_abs", "fixed", "calibrated"])
 def test_gradients_without_a_learned_clip(name):
     quantizer, x = FACTORIES[name](4), weights()
@@ -133,7 +133,7 @@ def surrogate(name, kind, params, x, frozen):
     return scale * (clipped + error)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", [name for name in FACTORIES if name not in PASSING])
 def test_gradients_are_differences_of_the_straight_through_surrogate(name, float64):
     kind, x = "gate", weights().astype(np.float64)

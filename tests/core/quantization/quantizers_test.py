@@ -112,7 +112,7 @@ FIRST_PARAMETERS = (
 )
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["tensor", "gate"])
 @pytest.mark.parametrize(("factory", "key", "of_block"), FIRST_PARAMETERS)
 def test_first_parameters(factory, key, of_block, kind):
@@ -129,7 +129,7 @@ def squared_error(x, x_hat):
 
 
 # Of numpy's generators; "uniform" lies on one side of zero, which is the same for symmetric codes.
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("density", ["standard_normal", "laplace", "uniform", "logistic"])
 def test_sawb_at_four_bits_is_close_to_the_best_clip(density):
     x = getattr(np.random.default_rng(0), density)(size=100_000).astype(np.float32)
@@ -152,7 +152,7 @@ def test_sawb_is_refused_where_its_clip_is_bad(bits, factory):
         factory(bits)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("bits", range(2, 7))
 def test_sawb_stays_in_the_range_of_any_data(bits):
     quantizer = quantizers.sawb(bits, BLOCKS["matrix"])
@@ -175,7 +175,7 @@ def test_sawb_stays_in_the_range_of_any_data(bits):
     assert guarded[1] == (bits > 4)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", FACTORIES)
 def test_zeros_stay_zero_and_let_gradients_pass(name):
     cotangent = 1e-6  # must not vanish in products with a tiny scale
@@ -193,7 +193,7 @@ def test_zeros_stay_zero_and_let_gradients_pass(name):
         assert all(np.all(np.isfinite(value)) for value in (by_x, *by_params.values()))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", ["fixed", "calibrated", "pact_plus", "lsq"])
 def test_codes_do_not_depend_on_the_compiler(name):
@@ -217,7 +217,7 @@ def test_codes_do_not_depend_on_the_compiler(name):
         assert np.all(found.scale == scale), way
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["gate", "group"])
 @pytest.mark.parametrize("name", FACTORIES)
 def test_battery(name, kind):
@@ -251,7 +251,7 @@ def test_battery(name, kind):
         np.testing.assert_array_equal(again.codes, quantized.codes)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", CLASSES)
 def test_maps_over_tensors(name):
     quantizer = FACTORIES[name](4, BLOCKS["gate"])

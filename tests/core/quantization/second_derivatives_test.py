@@ -81,7 +81,7 @@ POLICIES = {
 }
 
 
-@pytest.mark.sampled(0, 5)
+@pytest.mark.release
 @pytest.mark.parametrize("name", POLICIES)
 def test_a_scan_equals_a_loop(name):
     found, expected = (
@@ -121,7 +121,7 @@ LAYERS = {
 }
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.release
 @pytest.mark.parametrize("name", LAYERS)
 def test_other_layers_are_as_in_a_loop(name):
     def unrolled(weight, x):
@@ -133,7 +133,7 @@ def test_other_layers_are_as_in_a_loop(name):
     assert_close(differentiate_twice(in_scan, WEIGHTS), differentiate_twice(in_loop, WEIGHTS))
 
 
-@pytest.mark.sampled(0, 5)
+@pytest.mark.release
 @pytest.mark.parametrize("layer", [dense, convolution, with_custom_jvp, with_custom_vjp])
 @pytest.mark.parametrize("name", ["default", "sawb and fixed"])
 def test_a_product_that_only_the_second_derivative_reaches(name, layer):
@@ -147,6 +147,7 @@ def test_a_product_that_only_the_second_derivative_reaches(name, layer):
     assert_close(differentiate(scanned), differentiate(looped))
 
 
+@pytest.mark.release
 def test_a_packed_model_has_the_second_derivative_of_a_loop():
     def differentiate(function):
         model = gossamer.quantize(function)
@@ -156,6 +157,7 @@ def test_a_packed_model_has_the_second_derivative_of_a_loop():
     assert_close(differentiate(scanned), differentiate(looped))
 
 
+@pytest.mark.release
 def test_straight_through_takes_the_step_of_a_loop():
     def step(function):
         tx = gossamer.straight_through(optax.sgd(0.01), function, X)
@@ -165,6 +167,7 @@ def test_straight_through_takes_the_step_of_a_loop():
     assert_close(step(scanned), step(looped))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "quantizer", [fixed(4), pact(4), pact_plus(4), pact_plus(4, symmetric=True)], ids=repr
 )
@@ -217,6 +220,7 @@ def test_linens_scan_equals_a_loop():
     assert_close(found, differentiate_twice(gossamer.quantize(looped), WEIGHTS))
 
 
+@pytest.mark.release
 def test_linens_rnn_equals_a_loop():
     cell, frames = nn.SimpleCell(64), X.reshape(2, 4, 64)
 
@@ -259,6 +263,7 @@ def on_explicit_axes(penalty):
         return jax.jit(jax.grad(penalty))(WEIGHTS, jax.device_put(X, jax.P("data")))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["default", "sawb and fixed"])
 @pytest.mark.parametrize("run", [under_vmap, under_pmap, under_shard_map, on_explicit_axes])
 def test_a_mapped_scan_equals_a_loop(run, name):
@@ -266,6 +271,7 @@ def test_a_mapped_scan_equals_a_loop(run, name):
     assert_close(run(penalize(gossamer.quantize(scanned, POLICIES[name]))), expected)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("quantizer", [fixed(4), pact_plus(4, symmetric=True)], ids=repr)
 def test_our_lstm_equals_a_reference_or_refuses(quantizer):
     layer = LSTM(8, policy=gossamer.Policy(activations=(("hidden", quantizer),)))
@@ -292,6 +298,7 @@ def test_our_lstm_equals_a_reference_or_refuses(quantizer):
         differentiate_twice(lambda *xs: ours(*xs, deterministic=False), variables, frames)
 
 
+@pytest.mark.release
 def test_scanned_bidirectional_lstms_equal_a_loop():
     lstm, frames = LSTM(4, bidirectional=True), draw(2, 3, 8)
     paddings = np.float32([[0, 0, 0], [0, 0, 1]])

@@ -53,7 +53,7 @@ def small():
     return quantize_pretrained(apply, params, batches, **options)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("inputs", [draw_tokens(3), ANY_BATCH], ids=["fixed", "symbolic"])
 def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, inputs):
     assert not small.report.float_convolutions
@@ -80,7 +80,7 @@ def test_a_program_with_its_weights_runs_without_gossamer(small, tmp_path):
     assert_same(np.load(tmp_path / "outputs.npy"), small, draw_tokens(5))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_mapped_function_has_kernels_unless_it_is_exported(small):
     mapped = jax.jit(jax.vmap(small.apply, (None, 0)))
     tokens = draw_tokens(6).reshape(2, 3, 8)

@@ -83,7 +83,7 @@ def test_product_is_the_scaled_sum_of_integers(x_form, w_form):
         assert np.all(np.abs(found - exact) <= 1e-6 * sum(map(np.abs, expected)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("x_form", ["[rows, in] []", "[rows, in] [groups]"])
 def test_deployed_codes_have_the_same_products(x_form):
     pairs, expected = products(x_form)
@@ -91,7 +91,7 @@ def test_deployed_codes_have_the_same_products(x_form):
     assert_trees_equal(found, expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("x_form", "w_form"),
     [
@@ -122,7 +122,7 @@ def test_product_and_gradients_are_those_of_the_dequantized_float_product(x_form
     assert all(np.any(leaf) for leaf in jax.tree.leaves(found))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("of_weight", "shape"),
     [(granularity.gates(2), (2,)), (granularity.groups(4), (3, 4))],
@@ -176,7 +176,7 @@ def test_two_arrays_meet_as_ever(dtype):
     np.testing.assert_array_equal(found, jnp.matmul(x, w))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("groups", [1, 2])
 def test_long_sums_of_wide_codes_are_added_from_exact_ones(groups):
     """Sums of 3,000 products of 8-bit codes reach 2^25, beyond what float32 holds exactly."""
@@ -203,7 +203,7 @@ def test_groups_of_stacked_weights_are_refused(x_form, w_form):
         matmul(*pair(x_form, w_form))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_eager_compiled_and_mapped_products_have_the_same_bits():
     """With a leading axis of learners, for each of whom the scales are [] and [1, out]."""
@@ -239,7 +239,7 @@ def test_compiles_once():
     assert len(traces) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("shape", [(5, 12), (2, 3, 12)])
 def test_bfloat16_weights_round_both_factors_and_sum_in_float32(shape, key):
     x = jax.random.normal(key, shape)

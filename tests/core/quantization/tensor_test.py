@@ -113,7 +113,7 @@ def test_select(scale):
     np.testing.assert_array_equal(select(numbers, 1), np.asarray(numbers)[1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("shape", "scale", "dtype"),
     [((), (), np.float32), ((3,), (1, 1), np.float32), ((2, 3), (1, 1), np.int8)],
@@ -166,7 +166,7 @@ def test_replace_keeps_the_rest():
         assert (found.bits, found.max_abs_code) == (4, 7)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("outputs", [2, 5])
 def test_products_of_numbers_have_the_derivatives_of_plain_ones(outputs):
     x, weight = jnp.arange(12.0).reshape(4, 3), jnp.arange(3.0 * outputs).reshape(3, outputs)

@@ -106,7 +106,7 @@ def test_checked_types_and_single_processes_keep_the_collectives_of_jax(monkeypa
     np.testing.assert_array_equal(jax.jit(checked)(x), [[8, 8, 8]])
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap"])
 @pytest.mark.parametrize("exchange", [four_bits.mean_of_vector, one_bit.mean_of_vector])
 def test_a_gpu_keeps_each_received_message(exchange, engine, monkeypatch):

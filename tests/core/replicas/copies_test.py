@@ -67,7 +67,7 @@ def test_copies_that_differ_are_exported_as_their_mean(method, export):
         np.testing.assert_allclose(np.float32(array), np.float32(expected), rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("method", ["quantize", "straight_through", "new optimizer", "trainable"])
 def test_a_leading_axis_of_replicas_is_refused_with_a_remedy_that_works(method):
     tx = gossamer.straight_through(optax.sgd(1), apply, X)

@@ -98,7 +98,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_an_optimizer_follows_its_equations_with_its_defaults(name):
     tx, reference = OPTIMIZERS[name]()

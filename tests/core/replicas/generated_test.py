@@ -26,7 +26,7 @@ def check(seed, log):
     print(chains.check(program, seed, lambda: log.text))
 
 
-@pytest.mark.sampled(0)
+@pytest.mark.sampled(0, 20)
 @pytest.mark.parametrize("seed", range(NUM_FIXED))
 def test_a_fixed_chain_follows_its_reference(seed, fresh_log):
     check(seed, fresh_log)

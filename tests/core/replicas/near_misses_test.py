@@ -34,6 +34,7 @@ NEAR_MISSES = {
 }
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", NEAR_MISSES)
 def test_a_later_transform_that_may_be_harmless_is_logged(name, fresh_log):
     assert_same_weights(*map(train, NEAR_MISSES[name]))

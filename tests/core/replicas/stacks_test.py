@@ -103,7 +103,7 @@ def test_a_large_model_takes_its_first_step_in_several_branches(platform, monkey
     jax.tree.map(np.testing.assert_array_equal, state.float_params, loaded)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_stacks_train_as_single_arrays_do(platform):
     params, gradients = draw_layers(3), draw_layers(3, 8, seed=10)
     gradients[1]["kernel"][5, 0, 0] = np.nan
@@ -118,7 +118,7 @@ def test_stacks_train_as_single_arrays_do(platform):
         np.testing.assert_allclose(found, expected, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", ["cpu", "gpu"])
 def test_the_first_step_keeps_the_floats_of_rounded_weights_and_takes_other_ones(name, platform):
     platform(name)

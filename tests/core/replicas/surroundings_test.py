@@ -134,7 +134,7 @@ RIGHT_ORDERS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", RIGHT_ORDERS)
 def test_what_leaves_the_average_alone_is_accepted(name):
     (found, _), (expected, _) = update(RIGHT_ORDERS[name]), update(optax.chain(SGD, MIX))

@@ -40,7 +40,7 @@ def make_tree():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_kind_of_leaf_comes_back_with_its_bits(tmp_path, assert_same_bits):
     tree, metadata = make_tree(), {"data": {"next_index": 3}, "values": [0.1, None, "é"]}
     checkpoint.save(tmp_path, 7, tree, metadata)

@@ -16,7 +16,7 @@ with Watchdog(600, option="timeout") as watchdog:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_long_wait_is_reported_and_then_ends_the_process():
     command = [sys.executable, "-c", PROGRAM]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)

@@ -76,7 +76,7 @@ def replay(folder, step, state=None):
     return simulation.replay(*arguments, batches=draw, state=state)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_loop_logs_validates_and_keeps_what_the_learners_do(tmp_path):
     state = train(tmp_path)
     assert int(state.steps.sum()) == 6 * N

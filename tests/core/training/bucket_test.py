@@ -14,7 +14,7 @@ from . import loopback_bucket
     "cases",
     [
         pytest.param("not table_of_faults and not outage", marks=pytest.mark.slow, id="cases"),
-        pytest.param("table_of_faults and one_process", marks=pytest.mark.slow, id="faults"),
+        pytest.param("table_of_faults and one_process", marks=pytest.mark.release, id="faults"),
         pytest.param(
             "two_processes or outage", marks=[pytest.mark.release, pytest.mark.on_demand], id="long"
         ),

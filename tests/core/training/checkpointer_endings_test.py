@@ -20,7 +20,7 @@ def restore(folder, template):
         return checkpointer.restore(template)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_half_finished_step_is_not_saved(tmp_path, nnx):
     def build():
         model = nnx.Dict(count=nnx.Param(jnp.zeros(2)))
@@ -78,7 +78,7 @@ with Checkpointer(sys.argv[1], timeout=1, start_timeout=200) as checkpointer:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("in_notebook", [False, True])
 def test_a_long_evaluation_ends_a_script_but_no_notebook_and_loses_no_step(tmp_path, in_notebook):
     program = LONG_EVALUATION.replace("SECONDS", "4" if in_notebook else "200")

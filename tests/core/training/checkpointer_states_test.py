@@ -50,7 +50,7 @@ def test_a_linen_train_state_resumes(tmp_path):
     assert_same(resume(tmp_path, template, state), state)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_nnx_model_with_a_list_of_layers_resumes(tmp_path, nnx):
     def build(seed):
         rngs = nnx.Rngs(seed)

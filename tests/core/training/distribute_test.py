@@ -16,7 +16,7 @@ START = jnp.array([[0.0], [3.0], [6.0]])
 RULE = optax.with_extra_args_support(optax.sgd(1.0))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -47,7 +47,7 @@ def test_a_linear_rule_does_not_care_what_is_compressed(of):
     np.testing.assert_array_equal(moved, -0.5 * expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_adam_moves_weights_as_far_by_compressed_updates_but_not_by_compressed_gradients():
     always_one = jnp.ones((3, 512, 64))
     rule = optax.adam(1.0, b2=0.98)
@@ -87,7 +87,7 @@ def test_without_noise_the_loss_is_itself():
     assert noisy(jnp.zeros(5), None, jax.random.key(0))[0] != 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gossip_in_eight_bits_is_gossip_up_to_their_rounding(key):
     updates = jax.random.uniform(key, (3, 50))
     config = CompressionConfig(gossip_bits=8)

@@ -24,7 +24,7 @@ def loss(params, batch, key):
     return sum(jnp.mean((x - batch.mean()) ** 2) for x in jax.tree.leaves(params)), {}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "scheme", "always", "at_most"),
     [

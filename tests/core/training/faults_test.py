@@ -58,7 +58,7 @@ def read_files(folder):
     ("trainer", "num_processes"),
     [
         pytest.param("fit", 1, marks=pytest.mark.slow),
-        pytest.param("Checkpointer", 2, marks=pytest.mark.slow),
+        pytest.param("Checkpointer", 2, marks=pytest.mark.release),
         pytest.param("fit", 2, marks=pytest.mark.release),
         pytest.param("Checkpointer", 1, marks=pytest.mark.release),
     ],

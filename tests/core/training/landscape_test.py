@@ -125,7 +125,7 @@ def test_smoothed_gradient_of_a_quadratic_is_exact(key, float64):
     np.testing.assert_allclose(found, 3.0 * w.mean(axis=0) - 1.0, rtol=1e-10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("axis_name", [None, "learner"])
 def test_smoothed_gradient_of_a_cosine_shrinks(axis_name, key, float64):
     """E cos'(w + d) = -exp(-s^2 / 2) sin(w); the learners' own spread gives s where it is left."""
@@ -155,7 +155,7 @@ def rosenbrock(w):
     return jnp.sum(100.0 * jnp.square(w[1:] - jnp.square(w[:-1])) + jnp.square(1.0 - w[:-1]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sharpness_equals_the_dense_hessian(float64):
     w = draw(N, FEATURES, seed=0)
     d = w - w.mean(axis=0)
@@ -209,7 +209,7 @@ def test_diagnostics_agree_between_engines_and_leave_the_training_alone(engine, 
     np.testing.assert_allclose(found[1]["predicted_learning_rate"], np.full(N, 0.1), rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_metrics_of_a_step_against_numpy(key):
     schedule = optax.linear_schedule(0.1, 0.3, 2)
     diagnostics = landscape.diagnose(squares, learning_rate=schedule, reference=REFERENCE)

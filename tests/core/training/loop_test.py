@@ -220,7 +220,7 @@ def test_callers_state_survives_donation(key, tmp_path):
     np.testing.assert_array_equal(state.params["x"], np.ones(2))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_plain_iterators_start_anew_and_are_forwarded(key, tmp_path, assert_same_bits):
     def batches():
         return iter(jnp.arange(24.0).reshape(12, 2))

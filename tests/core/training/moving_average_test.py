@@ -30,7 +30,7 @@ def test_without_a_link_the_weights_are_their_average():
     assert averaged_params(optax.sgd(0.1).init(params), params) is params
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_mean_of_averages_is_the_average_of_means():
     optimizer = moving_average(0.9)
     rows = jnp.asarray(np.random.default_rng(0).normal(size=(4, 3)), jnp.float32)

@@ -61,7 +61,7 @@ def make_task(config, **options):
     )
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap", "threads"])
 def test_learners_find_the_mean_under_every_engine(engine, tmp_path):
     config = Config(LearnersConfig(topology="complete", engine=engine))
@@ -74,7 +74,7 @@ def test_learners_find_the_mean_under_every_engine(engine, tmp_path):
     assert again.model.params == trained.model.params
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_best_model_is_given(tmp_path):
     config = Config(steps=4)
     distances = []
@@ -163,7 +163,7 @@ def test_a_resumed_run_keeps_its_order_of_gossip_and_refuses_another(tmp_path):
         runner.check_run(other, tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_folder_that_does_not_say_which_arrays_are_compressed_goes_on_with_all(tmp_path):
     def train(config):
         params = {"x": jnp.asarray(5.0), "large": jnp.ones(1000)}

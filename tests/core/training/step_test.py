@@ -32,7 +32,7 @@ def problem():
     return params, batch
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("num_parts", [2, 3, 12])
 def test_parts_have_the_gradient_of_the_whole(problem, key, num_parts):
     params, batch = problem
@@ -59,7 +59,7 @@ def test_a_part_at_a_time_is_in_memory(key):
     assert temporary_bytes(8) < temporary_bytes(1) / 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_learners_accumulate(problem, key, engine):
     params, batch = problem
@@ -127,7 +127,7 @@ def test_learners_follow_the_dense_mixing_matrix(key):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_consensus_distance_is_measured_as_often_as_asked(key):
     optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(4))
     batch = jnp.arange(12.0).reshape(4, 3)
@@ -232,7 +232,7 @@ def test_one_bad_learner_makes_all_skip_without_recompiling(key, assert_same_bit
     assert step._cache_size() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_engines_take_the_same_steps(engine, key):
     optimizer = gossip.dpsgd(optax.adam(0.1), topology.ring(4))
@@ -258,7 +258,7 @@ def test_step_keeps_types_and_compiles_once(optimizer, key):
     assert jax.tree.map(lambda x: x.dtype, next_state) == jax.tree.map(lambda x: x.dtype, state)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_loss_receives_the_key_of_its_learner_and_step(key):
     def loss(params, batch, key):
         return jnp.sum(params["x"]), {"draw": jax.random.uniform(key)}
@@ -301,7 +301,7 @@ def test_stages_hand_over_at_their_step(key):
     assert calls[-1] == "then"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_options_reach_the_update_of_the_optimizer(key):
     optimizer = sparsification.scalecom(3.0)
 

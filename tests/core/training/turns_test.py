@@ -21,7 +21,7 @@ def arguments():
     return params, batch, jax.random.split(jax.random.key(1), 3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_values_gradients_and_curvature(arguments, engine):
     def measure(loss):

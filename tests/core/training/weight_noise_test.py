@@ -17,7 +17,7 @@ def reveal(params, batch, key):
     return 0.5 * jnp.sum(jnp.square(params["x"])), {"key": jax.random.uniform(key)}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradient_is_taken_at_weights_with_fresh_normal_noise(key):
     size, scale = 100_000, 0.01
     gradient = jax.grad(weight_noise.perturb(reveal, scale), has_aux=True)

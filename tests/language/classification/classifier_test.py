@@ -36,7 +36,7 @@ def test_what_is_no_classifier_is_refused(tmp_path):
         classifier.load(other)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_file_does_not_name_a_table(phrases, tmp_path):
     path = tmp_path / "packed.safetensors"
     classifier.save(path, phrases["model"]._replace(corpus="/home/some-user/texts.csv"))

@@ -56,7 +56,7 @@ def test_the_margin_is_over_the_mean_of_the_other_classes(params):
     np.testing.assert_allclose(found, (logits[0] + logits[2]) / 2 - logits[1], rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_taps_see_every_dense_layer(params):
     loss, inputs = jax.jit(TappedNll(MODEL))(params, {}, EXAMPLE)
     np.testing.assert_allclose(loss, jax.jit(Nll(MODEL))(params, EXAMPLE), rtol=1e-6)

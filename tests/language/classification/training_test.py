@@ -121,7 +121,7 @@ def test_options_out_of_range_are_refused_before_training(phrases, options):
         training.train(dataclasses.replace(phrases["config"], **options))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_masks_spare_special_tokens():
     seen = []
 

@@ -104,7 +104,7 @@ def test_duplicates_come_first(phrases):
     assert rest == sorted(rest, reverse=True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_is_not_read_is_known(phrases):
     text = "The soup was awful, and the car was red. Later the garden was round, too."
     assert explain_phrase(phrases, text).read == text.index(" was round")
@@ -122,7 +122,7 @@ def test_span_and_label_may_be_given(phrases):
     assert reports == sorted(reports)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -17,7 +17,7 @@ from ..hub import checkpoints
 TEXTS, LABELS = ["the soup was awful", "red car [SEP] old view", "the music was dull ."], [0, 2, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
     model = bert.load(checkpoints.write(tmp_path / "model", layers=1))
     ids = np.array([np.pad(x, (0, 12 - len(x))) for x in model.tokenizer.encode_ids(TEXTS)])

@@ -79,7 +79,7 @@ def test_the_sketches_of_a_graph_are_those_of_its_gradients(tmp_path):
             np.testing.assert_allclose(activations.T @ deltas, p[:-1].T @ formed @ r, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_odds_of_several_labels_give_the_gradient_of_their_loss():
     logits, signs = (
         jnp.array([[2.0, -1.0, 0.5], [90.0, -95.0, -99.0]]),
@@ -111,7 +111,7 @@ def test_projections_whiten_the_inputs_of_a_layer(model):
     np.testing.assert_allclose(root @ root.T, np.eye(len(moment)), atol=5 * (2 / 20_000) ** 0.5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_index_gives_products_under_the_damped_second_moment(model, tmp_path):
     texts, recipe = model.tokenizer.encode_ids(TEXTS), _index.Recipe(size=4, damping=0.3)
     index = _index.open_index(tmp_path, "", model, texts, LABELS, recipe, lambda *_: None)

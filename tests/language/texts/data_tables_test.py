@@ -39,7 +39,7 @@ def save(path, rows):
     return path
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("suffix", ["jsonl", "json", "jsonl.gz", "parquet", "xlsx"])
 def test_formats(tmp_path, suffix, capsys):
     path = save(tmp_path / f"a.{suffix}", ROWS)

@@ -100,7 +100,7 @@ def test_padding_and_company_do_not_matter(params):
     np.testing.assert_allclose(together.scores[1], alone.scores[0], rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_input_is_refused(params):
     with pytest.raises(ValueError, match="`beam` and `max_length` must be at least 1, got 0"):
         beam_search(MODEL, params, SOURCE, beam=0)

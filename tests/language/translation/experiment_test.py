@@ -25,7 +25,7 @@ def without_times(folder):
     return [{k: v for k, v in row.items() if k != "time"} for row in metrics.read_log(folder)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_leaves_its_scores_and_its_translator(translation_run):
     folder, score = translation_run["folder"], translation_run["score"]
     result = json.loads((folder / "result.json").read_text())
@@ -74,7 +74,7 @@ def test_scoring_again_gives_the_same(translation_run):
         experiment.score_run(folder.parent)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_edited_table_moves_no_learned_pair_into_the_test(translation_run, tmp_path):
     table = Path(translation_run["config"].data.name)
     rows = table.read_text().replace("\ttrain", "\ttest", 20)
@@ -91,7 +91,7 @@ def test_an_edited_table_moves_no_learned_pair_into_the_test(translation_run, tm
     assert held_out.select_test_pairs(folder, more_tests) == more_tests.test
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_changed_pairs_are_noticed(translation_run, tmp_path, capsys):
     folder = tmp_path / "run"
     shutil.copytree(translation_run["folder"], folder)

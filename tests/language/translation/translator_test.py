@@ -16,7 +16,7 @@ def model(translation_run):
     return translator.load(translation_run["folder"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_is_saved_is_loaded(model, tmp_path):
     translator.save(tmp_path / "packed.safetensors", model)
     found = translator.load(tmp_path / "packed.safetensors")
@@ -25,7 +25,7 @@ def test_what_is_saved_is_loaded(model, tmp_path):
     chex.assert_trees_all_equal(found.params, model.params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_translations_keep_the_order_of_their_texts(model):
     texts = ["twenty-one", "six", "ninety-nine"]
     together = translator.translate(model, texts, beam=2)
@@ -36,7 +36,7 @@ def test_translations_keep_the_order_of_their_texts(model):
     assert translator.translate(model, []) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_are_those_of_the_references(model):
     pairs = [Pair("three", "drei"), Pair("twenty-one", "einundzwanzig"), Pair("six", "sechs")]
     found = translator.score_tokens(model.model, model.params, translator.encode_for(model, pairs))
@@ -63,7 +63,7 @@ def test_scores_are_those_of_the_references(model):
     assert texts.exact_match == np.mean(same)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_input_is_refused(model, tmp_path):
     with pytest.raises(ValueError, match="`texts` must have at most 16 tokens each, as in train"):
         translator.translate(model, ["one two three four five six seven eight"])

@@ -84,6 +84,7 @@ def test_synchronous_sgd_is_algorithm_2():
     assert_close(train(workers.make_optimizer("synchronous", SGD, L)), weights)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("scheme", "matrix"), [(schemes.Ring(), FIXED), (schemes.delay_by_one(L), UNIFORM)]
 )

@@ -31,7 +31,7 @@ def test_each_scored_recording_has_a_row_of_its_own():
     np.testing.assert_array_equal(features[..., 0], np.maximum(targets, 0))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_frames_get_the_phones_of_the_cmu_dictionary_without_its_package(monkeypatch):
     cmu = lexicon.cmu()
     monkeypatch.setitem(sys.modules, "pocketsphinx", None)

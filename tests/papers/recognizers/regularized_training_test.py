@@ -58,6 +58,7 @@ def test_the_full_experiment_calls_the_published_method(method, module, function
         add_noise(regularizer_study.TUNED[method])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("recipe", "early", "middle", "last"),
     [

@@ -28,7 +28,7 @@ def coverage(estimates):
     return np.mean([x.low <= TRUTH <= x.high for x in estimates])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("num_splits", [4, 7, 24])
 @pytest.mark.parametrize("scatter", [(0, 0, 4), (1, 0, 1), (0, 3, 1), (0.5, 2, 4)])
 def test_the_interval_covers_the_truth_whichever_noise_dominates(num_splits, scatter):

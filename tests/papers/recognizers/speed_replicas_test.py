@@ -21,6 +21,7 @@ def replicas(data):
     return SpeedReplicas(data.corpus, num_replicas=2, num_shapes=2)
 
 
+@pytest.mark.release
 def test_every_split_trains_on_its_own_recordings_in_the_same_shapes(data, replicas):
     shapes = []
     for split in map(data.split, range(3)):
@@ -32,12 +33,14 @@ def test_every_split_trains_on_its_own_recordings_in_the_same_shapes(data, repli
     assert len(shapes[0]) == 2
 
 
+@pytest.mark.release
 def test_results_come_in_the_order_of_the_test_recordings(data, replicas):
     split = data.split(0)
     labels = replicas.map(lambda batch: batch["labels"], split.test_indices, replica=1)
     assert tuple(map(data.corpus.vocabulary.decode, labels)) == split.corpus.test.texts
 
 
+@pytest.mark.release
 def test_replicas_have_other_speeds(data, replicas):
     def count_frames(batch):
         return (batch["paddings"] == 0).sum(1)

@@ -50,8 +50,7 @@ def test_lines_without_field_leave_mass_and_dielectric_open(lines):
     assert np.abs(fit.residuals).max() < 0.01
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(1, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", [name for name, each in MATERIALS.items() if not each.band_gap])
 def test_sets_without_a_gap_find_one(float64, name):
     start = find(name)
@@ -66,7 +65,7 @@ def test_sets_without_a_gap_find_one(float64, name):
     assert fit.material.dielectric == pytest.approx(start.dielectric, rel=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_arguments_are_refused(lines):
     with pytest.raises(ValueError, match=r"`free` must name parameters of band_gap, .*'mass'"):
         fit_material(TUNGSTEN, lines, ("mass",))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.usefixtures("float64")
 TUNGSTEN = find("WSe2/hBN")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_reference_values():
     z = jnp.array([0.01, 0.3, 2.0, 20.0])
     expected = [3.01182176407207, 0.996356513076796, 0.280483176858351, 0.0317531012719396]
@@ -36,7 +36,7 @@ def test_asymptotic_series():
     np.testing.assert_allclose(struve_difference(jnp.asarray(z)), expected, rtol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rotated_distances_solve_the_same_equation():
     """The potential is analytic: values on a circle give the value at its center."""
     center, radius = 0.7 * np.exp(0.5j), 0.3
@@ -60,7 +60,7 @@ def test_close_by_it_is_a_logarithm():
     np.testing.assert_allclose(keldysh_potential(r, TUNGSTEN), expected, rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_screening_it_is_coulomb_everywhere():
     r = jnp.geomspace(1e-3, 1e3, 7)
     bare = Material(1.0, 0.0, 1.0)
@@ -68,7 +68,7 @@ def test_without_screening_it_is_coulomb_everywhere():
     assert pytest.approx(27211.386, rel=1e-7) == COULOMB / BOHR
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradient_against_differences():
     def value(r, length):
         return screened_inverse(r, length)
@@ -83,7 +83,7 @@ def test_gradient_against_differences():
         np.testing.assert_allclose(jax.grad(value, argument)(*point), difference, rtol=1e-8)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_shapes_and_float32():
     with jax.enable_x64(False):
         values = keldysh_potential(jnp.ones((2, 3)), TUNGSTEN)

@@ -21,7 +21,7 @@ def turning(angle):
     return solve, asked
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_steps_are_as_small_as_a_state_needs():
     solve, asked = turning(lambda field: 40 * field if 0.5 < field < 1 else 20 * (field > 0.5))
     found = climb(solve, jnp.zeros((1, 2)), np.array([2.0, 0.25, 0.0]), 0.25)
@@ -38,7 +38,7 @@ def test_what_is_lost_costs_few_steps():
     assert len(asked) < 80
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_compiled_ladder_takes_the_same_steps(float64):
     solve, _ = turning(lambda field: 3 * field**2 + (field > 1.2))
 

@@ -53,7 +53,7 @@ def test_kinetic_energy_against_derivatives(m):
     np.testing.assert_allclose(tables.kinetic[m], kinetic, atol=1e-6)  # the step, squared
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_position_between_channels():
     tables = laguerre.tabulate(RADIAL, ANGULAR)
     x = np.linspace(0.0, 120.0, 240_001)

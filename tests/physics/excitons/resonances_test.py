@@ -30,7 +30,7 @@ def symmetric(seed, kind):
     return jnp.asarray(matrix + matrix.T)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["real", "complex"])
 def test_eigensystem(kind):
     matrix = symmetric(0, kind)

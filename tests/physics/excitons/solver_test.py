@@ -137,7 +137,7 @@ def test_a_field_brightens_2p_at_the_cost_of_2s(float64, dressed):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bound_states_live_long(float64, dressed):
     for name in ("1s", "2p"):
         assert (dressed[name].lifetime[:2] > 1e4).all()
@@ -284,7 +284,7 @@ def test_error_of_the_basis_is_estimated_and_warned_about(float64):
         solve_exciton(TUNGSTEN, states=("1s",), basis=tiny)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_lost_states_are_warned_about(float64, monkeypatch):
     monkeypatch.setattr(ladder, "KEPT", 0.0)  # one step from zero field to 8 V/um
     monkeypatch.setattr(solver, "FIRST_STEP", 1.0)
@@ -328,7 +328,7 @@ def test_bad_arguments_are_refused(float64, options, match):
         solve_exciton(TUNGSTEN, **options)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unknown_states_are_refused(float64, dressed):
     with pytest.raises(ValueError, match="`4s` was not followed; ask for it by `states=`"):
         dressed["4s"]

@@ -108,7 +108,7 @@ def test_bad_arguments_are_refused(float64, solved):
         absorption(solved, ENERGIES, disorder=-1.0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_against_scipy(float64):
     real, imaginary = np.meshgrid(np.linspace(-8.0, 8.0, 41), np.linspace(0.0, 6.0, 25))
     z = real + 1j * imaginary
@@ -169,7 +169,7 @@ def test_bad_lifetimes_are_refused(float64, in_fields):
         photocurrent(in_fields, ENERGIES, lifetime=0.0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_current_below_the_gap_without_a_field(float64):
     """It rises within the broadening of the gap."""
     material = find("WSe2/hBN")

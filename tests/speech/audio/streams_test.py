@@ -89,6 +89,7 @@ def test_one_audio_stream_is_read_once_without_a_notice(tmp_path, name, options)
         assert len(tracks.stream_all(path, 8000)) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "options", "second_channel"),
     [("a.mkv", "-c:a flac -ac 2 -ar:a:1 16000", 3), ("a.ogg", "-c:a libvorbis -q:a 10", 2)],
@@ -102,12 +103,14 @@ def test_every_track_is_transcribed(tmp_path, name, options, second_channel):
         assert recognizer.transcribe(path, **choice).text == TEXTS[1]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--stream"]])
 def test_the_command_writes_a_line_for_each_track(interview, options, capsys):
     assert main(["transcribe", "--model", "english", *options, str(interview)]) == 0
     assert capsys.readouterr().out.splitlines() == TEXTS
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--stream"]])
 def test_one_mix_in_two_codecs_is_written_once(tmp_path, options, capsys):
     tracks_of_mix = "-map 0 -map 0 -ar 48000 -c:a:0 aac -c:a:1 ac3 -ac:a:1 2"
@@ -146,6 +149,7 @@ def test_labels_that_show_no_other_version_keep_both_sides(tmp_path, languages):
         assert len(tracks.stream_all(path, 8000)) == 2
 
 
+@pytest.mark.release
 def test_a_dub_is_neither_transcribed_nor_aligned_nor_decoded_by_the_server(tmp_path):
     path = write_interview(tmp_path / "a.mkv", "-c:a flac -disposition:a:1 dub")
     recognizer = speech.load("english")

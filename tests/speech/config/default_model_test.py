@@ -79,6 +79,7 @@ def test_the_default_announces_its_download(parakeets, mock_hub, capsys):
     assert capsys.readouterr().out == f"{expected}\n"
 
 
+@pytest.mark.release
 def test_the_example_alignment_and_mistakes_need_no_download(mock_hub, capsys):
     assert main(["transcribe", "--example"]) == 0
     assert capsys.readouterr().out.startswith("please enter your password")

@@ -29,7 +29,7 @@ def test_scores_no_less_than_greedy_decoding():
         assert (found.scores[:, 0] >= path.scores - 1e-5).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_lists_are_sorted_distinct_and_padded():
     model = random_model(5, blank_bias=1.0)
     lengths = (11, 6, 1, 0)
@@ -48,7 +48,7 @@ def test_lists_are_sorted_distinct_and_padded():
     assert (found.frames[found.label_paddings == 1] == 0).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_frames_are_those_of_the_emission():
     # Certain: label 1 at frame 1 and labels 2, 3 at frame 3, nothing else.
     logits = np.full((5, 4, VOCABULARY), -20.0, np.float32)  # [frames, labels so far, vocabulary]
@@ -87,7 +87,7 @@ def test_stopping_early_loses_nothing():
         chex.assert_trees_all_equal(early(*arguments), late(*arguments))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_never_blank_still_ends():
     model = random_model(1, blank_bias=-1e3)
     encoded, paddings = random_frames(1, (11, 6, 1, 0))
@@ -98,7 +98,7 @@ def test_never_blank_still_ends():
     assert not found.label_paddings[0].any()  # the beam holds labels only, until none is allowed
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_always_blank_emits_nothing():
     model = random_model(2, blank_bias=1e3)
     encoded, paddings = random_frames(2, (11, 6, 1, 0))
@@ -137,7 +137,7 @@ def test_padding_and_the_batch_change_nothing():
     np.testing.assert_allclose(shuffled.scores, alone.scores[order], rtol=1e-5, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fusion_does_not_keep_the_search_at_the_last_frame():
     steps = []
 
@@ -152,7 +152,7 @@ def test_fusion_does_not_keep_the_search_at_the_last_frame():
     assert 0 < len(steps) < 50  # It has room for 200 labels.
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "options",
     [{"beam": 4}, {"beam": 4, "fused": True}, {"search": decoding.greedy_decode}],

@@ -116,7 +116,7 @@ def test_a_wide_beam_finds_what_enumeration_finds(fused):
         assert read(found, 3) == [((), 0.0)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_bound_for_each_frame_also_gives_the_width():
     model = random_model(3)
     encoded, paddings = random_frames(3, (2, 1, 1, 0))
@@ -126,7 +126,7 @@ def test_a_bound_for_each_frame_also_gives_the_width():
         check_lists(read(found, row), enumerate_all(model, encoded[row, :1], 3))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_blank():
     model = random_model(4)
     encoded, paddings = random_frames(4, (3, 2, 1, 0))
@@ -135,7 +135,7 @@ def test_another_blank():
     assert (found.labels[found.label_paddings == 1] == 2).all()
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("beam", "fused", "max_symbols"),
     [(1, False, 1), (2, True, None), (5, False, None), (5, True, 2)],

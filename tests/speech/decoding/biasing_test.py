@@ -33,7 +33,7 @@ def test_a_domain_earns_its_density_ratio_and_forbids_nothing(tmp_path):
     assert total(bias, " weather") == pytest.approx(biasing._WEIGHT * math.log(1 - biasing._SHARE))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_words_are_spelled_as_listed():
     words = [Word(x, 0, 1) for x in ["Zoe's", "(iphone),", "new", "york.", "Router"]]
     found = Bias(["iPhone", "New York", "Zoë's", "router"]).respell(words)

@@ -50,11 +50,13 @@ def unigram(*logits):
     )
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("max_symbols_per_frame", [4, None])
 def test_there_may_be_more_labels_than_frames(max_symbols_per_frame):
     assert text_of(decode(beam_search, max_symbols_per_frame=max_symbols_per_frame)) == TEXT
 
 
+@pytest.mark.release
 def test_a_zero_in_the_source_model_keeps_the_text():
     external, source = unigram(0, 2, 2, 2, 0), unigram(0, 2, 2, 2, -np.inf)
     fusion = density_ratio(external, source, external_weight=0.5, source_weight=0.3)
@@ -77,11 +79,13 @@ def test_a_zero_probability_earns_no_bonus(logit, weight, expected):
     assert weigh(np.array([0, logit]), weight).tolist() == [0, expected]  # the search on the host
 
 
+@pytest.mark.release
 def test_nan_from_a_language_model_shows_in_the_scores():
     fusion = shallow_fusion(unigram(0, 0, 0, 0, np.nan), weight=0.5)
     assert np.isnan(decode(beam_search, fusion=fusion).scores).all()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("search", [greedy_decode, beam_search])
 def test_a_negative_blank_counts_from_the_end(search):
     found = decode(search, blank=4, blank_id=-1)
@@ -107,6 +111,7 @@ def test_a_language_model_without_a_blank_is_told_how_to_add_one():
     assert text_of(decode(beam_search, 4, blank_id=4, fusion=fusion)) == TEXT
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("search", [greedy_decode, beam_search])
 def test_the_joiner_may_use_flax_modules(search, key, nnx):
     def run(layer):

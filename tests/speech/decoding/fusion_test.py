@@ -76,7 +76,7 @@ def lists(found):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_shallow_fusion_agrees_with_hand_computation():
     found = search(shallow_fusion(Bigram(EXTERNAL), weight=0.4, length_reward=0.25))
     scores = lists(found)
@@ -107,7 +107,7 @@ def test_zero_weights_change_nothing():
     np.testing.assert_array_equal(plain.scores, fused.scores)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_equal_models_cancel():
     fusion = density_ratio(Bigram(SOURCE), Bigram(SOURCE), external_weight=0.5, source_weight=0.5)
     # The two terms are rounded to float32 before they cancel.

@@ -38,7 +38,7 @@ def read(labels):
     return "".join(LETTERS[label] for label in np.asarray(labels).ravel()[:20] if label)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("confidence", [12.0, 4.0])
 def test_a_frame_may_have_a_whole_word(search, confidence):
     assert read(jax.jit(functools.partial(decode, search, confidence=confidence))(FRAMES)) == TEXT
@@ -50,7 +50,7 @@ def test_a_given_limit_for_each_frame_holds(search):
     assert read(jax.jit(limited)(FRAMES)) != TEXT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("durations", "num_frames", "num_repeated"),
     # Of 4 x 8 labels, 2 are reserved for each of the 6 later frames.
@@ -73,7 +73,7 @@ def test_the_text_after_an_endless_repetition_is_kept(search, durations, num_fra
     assert found.labels[found.label_paddings == 0].tolist() == [1] * num_repeated + [2, 3]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_search_can_be_exported(search):
     exported = jax.export.export(jax.jit(functools.partial(decode, search)))(FRAMES)
     expected = decode(search, FRAMES)
@@ -89,7 +89,7 @@ def test_search_is_lowered_without_a_callback(search, platforms):
     assert "callback" not in traced.lower(lowering_platforms=(*platforms.split(","),)).as_text()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_executable_is_cached_and_can_be_serialized(search, tmp_path):
     program = f"""
 import jax, numpy as np

@@ -87,7 +87,7 @@ def test_recordings_of_a_batch_get_different_masks(key):
     assert len({row.tobytes() for row in np.asarray(masked)}) == 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_widths_are_uniform(key):
     # Of 4000 draws each of 11 widths expects 364 with a standard deviation of 18; five make 91.
     masked = spec_augment(
@@ -137,7 +137,7 @@ def test_sequence_noise_adds_the_energies_of_another_recording(key):
     np.testing.assert_array_equal(again[:, :30], noisy)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sequence_noise_comes_with_its_probability_from_all_others_alike(key):
     rows = 2000
     log_mel = jnp.log(1.0 + jnp.arange(rows, dtype=jnp.float32))[:, None, None]

@@ -58,7 +58,7 @@ def frames_of(features, paddings):
     return [row[padding == 0, 0].tolist() for row, padding in zip(features, paddings, strict=True)]
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "changes", [{}, {"drop_run": 0}, {"insert_run": 0}, {"drop_fraction": 0.5}]
 )
@@ -117,7 +117,7 @@ def test_nothing_to_do_is_the_identity(key, changes):
     assert (paddings[:, 60:] == 1).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_part_of_the_recordings_is_perturbed(key):
     rows = 2000
     _, paddings = length_perturb(
@@ -175,7 +175,7 @@ def test_options_are_checked(key, options, message):
         length_perturb(key, FEATURES, PADDINGS, **options)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("drawn_runs", [False, True])
 def test_the_lost_share_is_what_is_lost(drawn_runs):
     options = {"drop_fraction": 0.05, "drop_run": 7, "drawn_runs": drawn_runs}

@@ -82,7 +82,7 @@ def test_deltas_agree_with_kaldi(num_frames):
     np.testing.assert_allclose(ours, kaldi_deltas(x), rtol=1e-6, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_deltas_repeat_the_last_valid_frame():
     x = np.random.default_rng(2).standard_normal((2, 12, 3)).astype(np.float32)
     lengths = [12, 5]
@@ -94,7 +94,7 @@ def test_deltas_repeat_the_last_valid_frame():
         assert not ours[row, length:].any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_normalize_gives_zero_mean_and_unit_variance():
     x = 5 + 3 * np.random.default_rng(3).standard_normal((2, 50, 4)).astype(np.float32)
     paddings = (np.arange(50)[None] >= np.array([[50], [31]])).astype(np.float32)
@@ -106,7 +106,7 @@ def test_normalize_gives_zero_mean_and_unit_variance():
         assert not ours[row, length:].any()
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("stack", "skip"), [(2, 2), (3, 1), (3, 2), (1, 3)])
 @pytest.mark.parametrize("num_frames", [1, 6, 7])
 def test_stack_frames_by_definition(stack, skip, num_frames):
@@ -185,7 +185,7 @@ def test_log_mel_names_the_bad_argument(options, argument):
         features.log_mel(jnp.zeros(1000), **options)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("sample_rate", "expected"),
     [(8000, (200, 80)), (16000, (400, 160)), (22050, (551, 220)), (11060, (276, 110))],

@@ -21,7 +21,7 @@ def test_sizes_and_candidates(key):
     np.testing.assert_array_equal(chosen.sum(axis=1), expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_all_subsets_are_equally_likely(key):
     rows = 20_000
     candidates = jnp.tile(jnp.asarray([[True, True, False, True, True]]), (rows, 1))

@@ -16,7 +16,7 @@ def make_features(frames=50):
     return jnp.asarray(x), jnp.asarray(paddings)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_each_frame_is_normalized_by_those_up_to_it():
     x, paddings = make_features()
     found, _ = jax.jit(running_moments.normalize)(x, paddings)
@@ -31,7 +31,7 @@ def test_each_frame_is_normalized_by_those_up_to_it():
     assert not found[1, 30:].any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_parts_give_the_whole():
     x, paddings = make_features()
     normalize = jax.jit(running_moments.normalize)

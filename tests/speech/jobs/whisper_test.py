@@ -41,7 +41,7 @@ def train(miniature, tmp_path, monkeypatch):
     return lambda words: main(f"{common} --data.batch-seconds 12 {words}".split())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(train, capsys):
     words = "--rank 0 --optimizer.steps 150 --optimizer.learning-rate 5e-3 --run run"
     words += " --interpolation 1"
@@ -178,7 +178,7 @@ def trained(tmp_path, monkeypatch):
     return runs
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("train")
 def test_the_demo_compares_widths_and_trains_its_preset(miniature, trained, monkeypatch, capsys):
     monkeypatch.setattr(demo, "_MODEL", str(shutil.copytree(miniature, "model")))

@@ -19,7 +19,7 @@ def draw(model):
     return jax.jit(model.init)(jax.random.key(0), jnp.zeros((1, 3, 7)), jnp.zeros((1, 3)))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_padding_changes_nothing(step):
     model = AcousticModel(dataclasses.replace(CONFIG, frames_per_step=step), num_pdfs=4)
@@ -33,7 +33,7 @@ def test_padding_changes_nothing(step):
     assert together.shape == (2, 9, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_steps_of_two_frames_are_those_of_a_network_of_long_frames():
     """The states of both frames come from one step, by a part of the bottleneck each."""
     pairs = AcousticModel(dataclasses.replace(CONFIG, frames_per_step=2), num_pdfs=4)

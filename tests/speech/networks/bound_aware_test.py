@@ -105,7 +105,7 @@ def apply(monkeypatch):
     return run
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "p"),
     [("int4_sawb", DROPOUT), ("int4_pact", DROPOUT), ("int4_bac", DROPOUT), ("int4_bac", 0)],
@@ -128,7 +128,7 @@ def transducer(name, **options):
     return Transducer(config, 5, named_policy(name))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_transducer_is_the_papers(apply):
     model = transducer("int4_bac_float_first")
     variables = variables_of(model, np.ones((1, 2), int))

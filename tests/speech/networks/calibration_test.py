@@ -74,7 +74,7 @@ def clips(params):
     return calibrate(NETWORK, params, batches, INPUTS, number=2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_clips_are_means_of_percentiles_over_batches(clips):
     ends = []
     for seed in (1, 2):
@@ -103,7 +103,7 @@ def test_clips_are_means_of_percentiles_over_batches(clips):
     np.testing.assert_allclose(found["clip_high"], high, rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_are_more_rows(params, clips):
     rows = [
         {name: x.reshape(4, -1) for name, x in make_batch(seed, learners=(2,)).items()}
@@ -113,7 +113,7 @@ def test_learners_are_more_rows(params, clips):
     chex.assert_trees_all_close(found, clips, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_site_with_clips_has_them(params, clips):
     inputs = np.zeros((1, 8, 240)), np.zeros((1, 8)), np.zeros((1, 2), np.int32)
     expected = jax.eval_shape(lambda: placeholder_clips(NETWORK, params, *inputs))
@@ -124,7 +124,7 @@ def test_every_site_with_clips_has_them(params, clips):
     assert all(np.all(np.isfinite(clip)) for clip in jax.tree.leaves(clips))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_weights_have_clips_where_these_are_learned(params, clips):
     weights = clips["weights"]
     assert set(weights) == {"encoder_1/kernel", "predictor/kernel", "output/kernel"}
@@ -138,7 +138,7 @@ def test_weights_have_clips_where_these_are_learned(params, clips):
     np.testing.assert_allclose([found["clip_low"], found["clip_high"]], ends, rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_clips_of_a_language_model():
     config = LanguageModelConfig(layers=2, size=5, embedding_size=3, dropout=0.0)
     model = LanguageModel(config, 6, named_policy("int4_paper"))
@@ -163,7 +163,7 @@ def test_clips_of_a_language_model():
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_metrics_name_the_sites(clips):
     metrics = clip_metrics({"params": {}, "clips": clips})
     assert metrics["clip/encoder_1/input/clip_low"] == clips["encoder_1"]["input"]["clip_low"]
@@ -174,7 +174,7 @@ def test_metrics_name_the_sites(clips):
     assert clip_metrics({"params": {}}) == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_model_without_policy_or_without_batches_is_refused(params):
     with pytest.raises(ValueError, match="`model` must have a policy"):
         calibrate(NETWORK.copy(policy=None), params, iter([]), INPUTS)

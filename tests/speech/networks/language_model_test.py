@@ -49,7 +49,7 @@ def test_steps_give_what_a_run_gives(name):
         np.testing.assert_allclose(logits, expected[:, position], rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_logit_depends_on_the_prefix_alone():
     model, variables = build()
     apply = jax.jit(model.apply)
@@ -66,7 +66,7 @@ def test_dropout_is_drawn_in_training_only():
     assert not np.allclose(*draws)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_product_is_quantized():
     policy = named_policy("int4_paper")
     model = LanguageModel(CONFIG, VOCABULARY, policy)

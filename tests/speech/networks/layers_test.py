@@ -39,7 +39,7 @@ def fake_quantized(x, low, high):
     return scale * np.reshape(values, x.shape)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dense_without_policy_is_that_of_flax(key, inputs):
     layer, twin = Dense(4), nn.Dense(4)
     variables = layer.init(key, inputs)
@@ -50,7 +50,7 @@ def test_dense_without_policy_is_that_of_flax(key, inputs):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_embedding_without_policy_is_that_of_flax(key):
     indices = jnp.array([[0, 3, 3], [8, 1, 0]])
     layer, twin = Embedding(9, 4), nn.Embed(9, 4)
@@ -59,7 +59,7 @@ def test_embedding_without_policy_is_that_of_flax(key):
     np.testing.assert_array_equal(layer.apply(variables, indices), twin.apply(variables, indices))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_embedding_gives_codes_where_it_holds_codes(key):
     table = jax.random.normal(key, (9, 4))
     quantized = max_abs(4, MATRIX).codes({}, table)
@@ -70,7 +70,7 @@ def test_embedding_gives_codes_where_it_holds_codes(key):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("blocks", [MATRIX, CHANNEL], ids=["matrix", "channel"])
 def test_dense_with_codes_equals_its_fake_quantized_twin(key, inputs, blocks):
     layer = Dense(4, POLICY)
@@ -150,7 +150,7 @@ class Dropout(nn.Module):
         return dropout(self, x, self.rate, deterministic=self.deterministic)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dropout_keeps_whole_numbers_and_the_expectation(codes):
     number, rate = 4000, 0.25
     keys = jax.random.split(jax.random.key(1), number)
@@ -184,7 +184,7 @@ def test_no_dropout_needs_no_key(codes, layer):
     assert layer.apply({}, codes) is codes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_becomes_zero_in_any_dtype(inputs):
     paddings = jnp.zeros((3, 7)).at[1, 4:].set(1)
     for x in (inputs, jnp.ones((3, 7, 5), jnp.int8), jnp.ones((3, 7))):

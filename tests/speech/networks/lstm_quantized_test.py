@@ -156,7 +156,7 @@ def test_gradients_of_a_quantized_stack_equal_automatic_differentiation(stack):
     assert all(np.all(np.isfinite(x)) and np.any(x != 0) for x in jax.tree.leaves(gradients))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_padding_changes_nothing_with_codes(stack, batch):
     """Not even far beyond the clips; that lengths do not matter, the plain recursion shows."""
@@ -177,7 +177,7 @@ def test_padding_changes_nothing_with_codes(stack, batch):
     assert np.any(silent[1] != 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_codes_of_a_layer_are_its_quantized_outputs(stack, batch):
     """What the next layer multiplies, with the scale of each half of a frame."""
     blocks, params, clips = stack
@@ -198,7 +198,7 @@ def test_codes_of_a_layer_are_its_quantized_outputs(stack, batch):
     np.testing.assert_allclose(dequantize(codes), expected * scales, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("returns_codes", [False, True])
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_quantized_steps_equal_the_whole_sequence(stack, batch, returns_codes):

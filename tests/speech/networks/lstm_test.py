@@ -35,7 +35,7 @@ def draw(layer, key, *arguments):
     return jax.jit(layer.init)(key, *arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("bidirectional", [False, True])
 def test_agrees_with_a_plain_recursion_row_by_row(key, batch, bidirectional):
     inputs, paddings, lengths = batch
@@ -65,7 +65,7 @@ def test_gates_are_drawn_one_after_the_other(key, batch):
     assert set(re.findall(r'geqrf.*num_batch_dims = "(\d)"', program)) == {"0"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_agrees_with_flax(key, batch):
     inputs, _, _ = batch
     layer = LSTM(3)
@@ -83,7 +83,7 @@ def test_agrees_with_flax(key, batch):
     np.testing.assert_allclose(outputs, expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_changes_nothing(key, batch):
     inputs, paddings, _ = batch
     layer = LSTM(3, bidirectional=True)
@@ -118,7 +118,7 @@ def test_steps_equal_the_whole_sequence(key, batch):
     chex.assert_trees_all_close(state, last, rtol=1e-6, atol=1e-7)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dropconnect_drops_recurrent_weights_in_training_only(key, batch):
     inputs, paddings, _ = batch
     layer, plain = LSTM(3, dropconnect=0.5), LSTM(3)
@@ -137,7 +137,7 @@ def test_dropconnect_drops_recurrent_weights_in_training_only(key, batch):
     np.testing.assert_allclose(first[:, 0], expected[:, 0], rtol=1e-5, atol=1e-7)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_runs_under_vmap_over_learners(key, batch):
     inputs, paddings, _ = batch
     layer = LSTM(3, bidirectional=True)

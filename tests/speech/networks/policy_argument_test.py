@@ -19,7 +19,7 @@ MODELS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("model", "inputs"), MODELS.values(), ids=MODELS)
 def test_low_bits_is_refused_with_a_remedy_that_works(model, inputs):
     key, policy = jax.random.key(0), gossamer.low_bits(4, 4)

@@ -85,7 +85,7 @@ def test_an_unknown_preset_is_refused_with_the_known_ones(config):
         config.preset("large")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_the_manual_has_a_working_call_for_each_paper():
     papers = Path(__file__).parents[3] / "docs/papers"
@@ -104,7 +104,7 @@ def test_the_manual_has_a_working_call_for_each_paper():
             eval(call, names)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", MODELS)
 def test_both_recommended_ways_quantize_the_recurrent_weights(name):
     model, inputs = MODELS[name]
@@ -117,7 +117,7 @@ def test_both_recommended_ways_quantize_the_recurrent_weights(name):
     assert recurrent_bits(gossamer.pack_model(quantized, params)) == {4}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_both_ways_reach_the_recurrent_weights_behind_dropconnect():
     # With sizes of its own, since modules of equal shapes are expected to be quantized alike.
     config = dataclasses.replace(RNNT, dropconnect=0.25, encoder_size=64, predictor_size=64)
@@ -146,7 +146,7 @@ def test_a_policy_that_bypasses_quantize_does_not_leave_weights_in_float():
         jax.eval_shape(model.apply, variables, *inputs)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_bound_language_model_steers_the_search():
     model, _ = MODELS["language model"]
     params = jax.jit(model.init)(KEY, LABELS)

@@ -95,7 +95,7 @@ def test_float_variables_are_refused_with_the_remedy(trained):
         model.from_float(floats)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_mutable_collections_change_no_output_and_come_back_in_float(trained):
     model, variables = trained
     apply = jax.jit(model.apply, static_argnames="mutable")
@@ -103,7 +103,7 @@ def test_mutable_collections_change_no_output_and_come_back_in_float(trained):
     chex.assert_trees_all_equal((outputs, returned), (apply(variables, *BATCH[:2]), variables))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_packed_file_gives_the_trained_outputs_and_trains_on(trained, tmp_path):
     model, variables = trained
     small = gossamer.pack_model(model, variables)

@@ -68,7 +68,7 @@ def test_every_reduction_halves_the_rate(key, reduce_after, frames):
     assert frames == -(-9 // config.reduction)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_predictor_steps_equal_the_whole_sequence(setup):
     model, params, _, _, labels = setup
     whole = run(model, params, labels, method="predict")
@@ -80,7 +80,7 @@ def test_predictor_steps_equal_the_whole_sequence(setup):
         np.testing.assert_allclose(predicted, whole[:, position], rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_predictor_sees_only_earlier_labels(setup):
     model, params, _, _, labels = setup
     changed = labels.at[:, 1].set(7)
@@ -102,7 +102,7 @@ def test_padding_changes_no_valid_frame(setup):
     assert np.sum(1 - frame_paddings) == 8
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_joiners_are_sum_and_product(setup):
     model, params, _, _, _ = setup
     encoded, predicted = jnp.full((1, 7), 0.5), jnp.full((1, 7), 0.25)
@@ -113,7 +113,7 @@ def test_joiners_are_sum_and_product(setup):
     np.testing.assert_allclose(logits, expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_dropout_acts_in_training_only(setup):
     model, params, features, paddings, labels = setup
     rngs = {"dropout": jax.random.key(3)}
@@ -176,7 +176,7 @@ def test_parts_of_a_recording_are_encoded_as_the_whole(key):
     assert np.flatnonzero(differs)[0] == 10 - 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_cannot_be_encoded_in_parts_is_refused(key):
     features, paddings = jnp.ones((1, 5, 3)), jnp.zeros((1, 5))
     for config, message in ((CONFIG, "whole recordings"), (STREAMING, "within a pair of frames")):

@@ -14,7 +14,7 @@ ENGINE = Engine(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_silent_channel_is_not_read_to_its_end_at_once():
     given = []
     blocks = (given.append(x) or np.zeros(8000, np.float32) for x in range(1000))

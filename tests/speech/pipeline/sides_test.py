@@ -34,7 +34,7 @@ def stream(recognizer, *channels):
     return [(x.channel, x.text) for x in recognizer.stream(blocks, RATE)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_each_side_comes_at_its_own_pause_with_its_times(recognizer, call):
     num_sent = 0
 
@@ -54,7 +54,7 @@ def test_each_side_comes_at_its_own_pause_with_its_times(recognizer, call):
     assert threading.active_count() == num_threads
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_command_names_the_sides_in_subtitles(call, tmp_path, capsys):
     soundfile.write(path := str(tmp_path / "call.wav"), call, RATE)
     assert main(["transcribe", "--model=english", "--stream", "--format=vtt", path]) == 0
@@ -63,7 +63,7 @@ def test_the_command_names_the_sides_in_subtitles(call, tmp_path, capsys):
     assert "<v Channel 1>please enter" in printed
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("gains", "channel"), [((1, 1), 1), ((1, -1), 1), ((0.8, 1), 1), ((0.1, 1), 2), ((0, 1), 2)]
 )
@@ -71,13 +71,13 @@ def test_copies_are_transcribed_once(recognizer, call, gains, channel):
     assert stream(recognizer, *(gain * call[:, 0] for gain in gains)) == [(channel, FIRST)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_microphones_of_a_room_are_transcribed_once(recognizer, call, room):
     found = stream(recognizer, room(call[:, 0], 0.0, 6.0), room(call[:, 0], 0.003, 6.0))
     assert {channel for channel, _ in found} == {1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_echo_is_dropped_unless_its_side_speaks_too(recognizer, call, room):
     echo = room(0.05 * call[:, 0], 0.15, 10.0)
     assert stream(recognizer, call[:, 0], echo) == [(1, FIRST)]

@@ -92,7 +92,7 @@ def test_a_saved_model_returns_with_its_outputs(policy, corpus, inputs, floats, 
     assert speech.load(tmp_path / "mine").sample_rate == 8000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_language_model_is_saved_in_four_bits_for_fusion(corpus, inputs, floats, tmp_path):
     config = speech.LanguageModelConfig(size=8, embedding_size=8)
     model = gossamer.quantize(speech.LanguageModel(config, len(corpus.vocabulary)), "int4_paper")

@@ -67,7 +67,7 @@ def check(found, expected):
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4, atol=1e-3)
 
 
-@pytest.mark.sampled(0, 8)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("quantize", POLICIES)
 def test_a_file_that_only_names_its_policy_runs_like_one_that_describes_it(pack, quantize):
     made, _ = pack(quantize)
@@ -96,7 +96,7 @@ def check_encoder(made, frames=13):
         np.testing.assert_allclose(encoded, alone.run(frames, is_last=True), **CLOSE)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "options",
     [
@@ -120,7 +120,7 @@ def test_policies(pack, quantize):
     check_steps(made)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_joiner_that_multiplies(pack):
     check_steps(pack(joiner="multiplicative")[0])
 

@@ -118,7 +118,7 @@ def test_a_trunk_that_was_changed_or_removed_is_refused(made, tmp_path):
         recognizer.load(path)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_does_not_suit_a_trunk_is_refused(made, tmp_path):
     noisy = replace(PRESET.augmentation, sequence_noise=SequenceNoiseConfig(probability=0.5))
     for message, change in {

@@ -46,7 +46,7 @@ def enumerated(row, starts, width):
     return -np.log(probability)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("width", [2, 3])
 def test_it_sums_the_alignments_in_the_band(width):
     starts = np.asarray(band_starts(CENTERS, REST[0], REST[2], width))
@@ -65,7 +65,7 @@ def test_a_wide_band_gives_the_whole_loss_and_its_gradient():
     chex.assert_trees_all_close(found, expected, rtol=1e-7, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @hypothesis.given(
     strategies.lists(strategies.integers(-5, 30), min_size=8, max_size=8),
     strategies.integers(1, 8),
@@ -80,7 +80,7 @@ def test_bands_hold_an_alignment_whatever_the_centers(centers, frames, labels):
     assert starts[-1] <= labels < starts[-1] + 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_centers_count_the_labels_written_also_after_one_that_was_not_heard():
     logits = 10 * jax.nn.one_hot(jnp.array([[0, 1, 0, 0, 2, 0, 1, 0]]), 4)
     logits = logits.at[0, :, 3].set(-30).at[0, 3, 3].set(-20)
@@ -88,7 +88,7 @@ def test_centers_count_the_labels_written_also_after_one_that_was_not_heard():
     assert ctc_centers(logits, *rest).tolist() == [[0, 1, 1, 2, 3, 3, 4, 4]]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_centers_leave_padding_alone_and_spread_a_text_that_is_too_long():
     logits = 10 * jax.nn.one_hot(jnp.array([[0, 1, 0, 1], [0, 0, 0, 0]]), 2).at[0, 3].mul(2)
     rest = paddings([3, 2], 4), jnp.ones((2, 4), int), paddings([1, 4], 4)
@@ -97,7 +97,7 @@ def test_centers_leave_padding_alone_and_spread_a_text_that_is_too_long():
     assert centers[1, :2].tolist() == [2, 4]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("frames", "least", "most"), [(0, 0, 0), (2, 1e4, 1e7)])
 def test_without_an_alignment_loss_and_gradient_are_finite(frames, least, most):
     rest = paddings([frames] * 2, 6), *REST[1:]

@@ -73,6 +73,7 @@ def module(nnx):
     return Joiner(nnx.Rngs(0))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "select",
     [lambda x: x, lambda x: x.__call__, lambda x: functools.partial(x, rngs=x.rngs)],
@@ -105,6 +106,7 @@ def test_a_mask_without_a_frame_axis_is_shared_by_all_tiles(key):
     np.testing.assert_allclose(jax.jit(lambda: blanks_by_frame(joiner, 1))(), untiled, atol=1e-5)
 
 
+@pytest.mark.release
 def test_the_gradient_uses_the_masks_of_the_forward_pass(key, float64):
     @jax.jit
     @jax.value_and_grad
@@ -166,6 +168,7 @@ def test_bfloat16_gradients_are_summed_in_float32(loss):
         assert np.linalg.norm(found_part - exact_part) < 0.04 * np.linalg.norm(exact_part)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("loss", [untiled, tiled, functools.partial(banded, width=2)])
 def test_the_blank_may_be_last_and_a_label_out_of_range_gives_nan(loss):
     kernel, *vectors = make_inputs()
@@ -182,6 +185,7 @@ def test_the_blank_may_be_last_and_a_label_out_of_range_gives_nan(loss):
         assert np.isfinite(with_blank_last(np.array([[1, label]]), np.array([[0.0, 1.0]])))
 
 
+@pytest.mark.release
 def test_bad_values_are_errors_outside_jit():
     logits, paddings = np.zeros((1, 1, 2, 5)), np.zeros((1, 1))
     with pytest.raises(ValueError, match="from 0 to 4, got 900"):
@@ -190,6 +194,7 @@ def test_bad_values_are_errors_outside_jit():
         transducer_loss(logits, paddings, np.array([[1]]), paddings, fastemit_lambda=-1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("loss", [untiled, tiled])
 def test_fastemit_scales_the_gradient_of_emissions(loss, float64):
     def enumerated(inputs):

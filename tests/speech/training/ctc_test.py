@@ -43,7 +43,7 @@ def test_the_loss_sums_all_alignments_and_is_zero_where_there_is_none():
     assert not gradients[2].any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("blank_id", "scale"), [(0, 3.0), (-1, 0.0)])  # Equal logits make ties.
 def test_two_derivatives_are_those_of_optax(blank_id, scale):
     # Repeats, no labels, no frames, and padding that equals the last label or is out of range.
@@ -73,7 +73,7 @@ def test_two_derivatives_are_those_of_optax(blank_id, scale):
             np.testing.assert_allclose(found_slopes[part], slope, atol=1e-7)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_masked_symbols_and_a_batch_without_labels():
     logits = np.concatenate([LOGITS, np.full((3, 4, 1), -np.inf, np.float32)], axis=2)
     differentiate = jax.jit(jax.grad(total, has_aux=True))
@@ -84,7 +84,7 @@ def test_masked_symbols_and_a_batch_without_labels():
     np.testing.assert_allclose(losses, only_blanks, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_step_with_it_is_the_same_on_devices():
     def step(logits, paddings, labels):
         return logits - 0.1 * jax.grad(total, has_aux=True)(logits, paddings, labels)[0]

@@ -50,7 +50,7 @@ def with_gradient(function, *inputs):
     return jax.jit(run)(*inputs)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("durations", [(0, 1, 2, 3, 4), (3, 0, 1), (1, 2)])
 def test_loss_and_gradient_are_those_of_all_alignments(durations):
     logits = 2 * jax.random.normal(jax.random.key(0), (4, 4, 3, BLANK + 1 + len(durations)))
@@ -61,7 +61,7 @@ def test_loss_and_gradient_are_those_of_all_alignments(durations):
         np.testing.assert_allclose(found, wanted, rtol=1e-5, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tiles_change_nothing():
     random, arguments = np.random.default_rng(0), (PADDINGS, LABELS, LABEL_PADDINGS, BLANK)
     inputs = [random.normal(size=x).astype("f4") for x in ((4, 4, 5), (4, 3, 5), (5, BLANK + 4))]

@@ -84,6 +84,7 @@ def test_whispers_normalizer_scores_the_same_rows(saved, has_record, capsys):
     assert "calls.tsv: 1 recordings" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_a_run_inherits_the_record_of_its_origin_and_keeps_it(saved, config):
     path, _ = saved
     write_manifest(GROWN)

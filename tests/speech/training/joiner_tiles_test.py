@@ -12,7 +12,7 @@ from gossamer.core.jax_tools import jaxprs
 from gossamer.speech.training.transducer_loss import transducer_loss
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_quantized_joiner_rounds_its_weight_outside_the_loops():
     draw = np.random.default_rng(0).normal
     params = {"w": draw(0, 0.2, (64, 24)).astype("f")}

@@ -36,7 +36,7 @@ def assert_law(found, probabilities):
         assert abs(seen - number * probability) < bound
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("exact", [False, True])
 @pytest.mark.parametrize("temperature", [0.3, 0.8, 5.0])
 def test_the_number_of_replacements_has_its_law(key, temperature, exact):
@@ -98,7 +98,7 @@ def test_sampled_labels_follow_the_language_model(key):
         assert_law(np.bincount(np.asarray(noisy[:, position]), minlength=VOCABULARY), law)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sampling_leaves_padding_alone(key):
     logits = jnp.zeros((4, 9, VOCABULARY))
     noisy = scheduled_sampling(key, LABELS, LABEL_PADDINGS, logits, rate=1.0)
@@ -145,7 +145,7 @@ def make_alternatives(rows):
     return jnp.asarray(alternatives), jnp.asarray(paddings)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_alternatives_are_drawn_whole_with_their_probabilities(key):
     rows = 20_000
     labels, paddings = repeat(rows)

@@ -79,7 +79,7 @@ def test_infinite_log_probabilities_stay_finite():
     assert all(np.all(np.isfinite(x)) for x in gradient)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_accelerator_keeps_float32_accurate_on_a_long_recording(monkeypatch):
     random = np.random.default_rng(0)
     arcs = -10 * random.random((2, 2, 1500, 8), np.float32)  # no whole number of blocks

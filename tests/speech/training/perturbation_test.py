@@ -88,7 +88,7 @@ def test_length_perturbation_only_moves_the_stacked_frames_with_the_same_masks(b
         assert len(where) < len(source)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sequence_noise_comes_before_normalization(batch, key):
     noise = SequenceNoiseConfig(probability=1.0, weight=0.5)
     plain, paddings = augmented_features(CONFIG, batch, key)
@@ -123,7 +123,7 @@ def test_switched_off_nothing_changes(batch, key):
     assert prefixes is batch["labels"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_switchout_and_sampling_change_what_the_predictor_reads(batch, key):
     def certain(labels):  # of the label 3
         return jnp.tile(jnp.eye(VOCABULARY)[3] * 100, (3, labels.shape[1] + 1, 1))
@@ -159,7 +159,7 @@ def test_alternatives_become_targets(batch, key):
     np.testing.assert_array_equal(smoothed["waveform"], batch["waveform"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_noise_stops_at_its_step(batch, key):
     length = LengthPerturbationConfig(probability=1.0, drop_run=0, stop_step=5)
     config = with_noise(switchout=100.0, nbest=1.0, stop_step=5)

@@ -53,7 +53,7 @@ def test_learners_get_the_loss_and_gradient_of_all_logits(durations):
     assert np.linalg.norm((gradients[1] - wanted[1])[:, 2]) < 1e-3 * np.linalg.norm(wanted[1][:, 2])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_joiner_skips_padding_and_then_the_improbable_nodes():
     seen = []
 

@@ -100,7 +100,7 @@ def single(arguments):
     return tuple(jnp.asarray(x, None if x.dtype.kind == "i" else jnp.float32) for x in arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("frames", "labels"), [(1, 0), (1, 1), (1, 3), (3, 0), (2, 4), (4, 3)])
 def test_equals_the_sum_over_all_alignments(frames, labels, float64):
     arguments = problem(frames + 10 * labels, frames=frames, labels=labels)
@@ -141,7 +141,7 @@ def test_gradient_equals_finite_differences(float64):
         np.testing.assert_allclose(gradient[index], difference, atol=1e-9)  # step**2 and 1e-15/step
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradient_equals_autodiff_of_the_plain_recursion(float64):
     arguments = problem(2, batch=2, frames=4, labels=3)
     gradient = gradient_of(*arguments)
@@ -166,7 +166,7 @@ def test_float32_stays_accurate_on_long_recordings(float64):
     np.testing.assert_allclose(gradient, gradient_of(wide, *rest), atol=7e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_changes_nothing_and_gets_no_gradient():
     logits, logit_paddings, labels, label_paddings = problem(4, ragged=False)
     frames, nodes = logits.shape[1:3]
@@ -211,7 +211,7 @@ def test_labels_of_probability_zero_cost_the_floor():
     assert np.all(np.isfinite(gradient_of(impossible, *rest)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unused_symbols_of_probability_zero_are_harmless(float64):
     logits, paddings, labels, label_paddings = problem(7)
     masked = np.pad(logits, ((0, 0), (0, 0), (0, 0), (0, 1)), constant_values=-np.inf)
@@ -221,7 +221,7 @@ def test_unused_symbols_of_probability_zero_are_harmless(float64):
     np.testing.assert_allclose(gradient_of(masked, *rest), expected, atol=1e-14)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_certain_alignment_has_loss_zero():
     labels = jnp.array([[1, 2]])
     logits = jnp.zeros((1, 3, 3, 3)).at[:, :, 2, 0].set(200)
@@ -231,7 +231,7 @@ def test_a_certain_alignment_has_loss_zero():
     assert np.signbit(loss[0]) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bfloat16_logits_use_a_float32_recursion():
     logits, *rest = single(problem(8))
     low = logits.astype(jnp.bfloat16)
@@ -284,7 +284,7 @@ def assert_trees_close(actual, expected, atol):
     chex.assert_trees_all_close(actual, expected, rtol=1e-7, atol=atol)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("frames_per_tile", [None, 1, 3])
 def test_tiles_equal_the_dense_loss(frames_per_tile, float64):
     arguments = joint_problem(10)
@@ -293,7 +293,7 @@ def test_tiles_equal_the_dense_loss(frames_per_tile, float64):
     assert_trees_close(tiled(*arguments), dense(*arguments), atol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_under_vmap_equal_a_loop(float64):
     problems = [joint_problem(seed) for seed in range(3)]
     stacked = jax.tree.map(lambda *x: jnp.stack(x), *problems)
@@ -335,7 +335,7 @@ def test_batch_shards_of_shared_weights_sum_to_the_whole_gradient(float64):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tiles_never_hold_the_logits():
     batch, frames, nodes, size, vocabulary = 2, 64, 17, 16, 256
     shapes = [(batch, frames, size), (batch, nodes, size), (size, vocabulary)]

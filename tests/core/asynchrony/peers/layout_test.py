@@ -53,7 +53,7 @@ def test_tied_variables_stay_one_also_between_modules(network, nnx):
         np.testing.assert_allclose(tree["scale"], 2, rtol=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["TrainState", "pair", "nnx"])
 def test_the_state_of_an_optimizer_stays_each_peers_own(network, nnx, kind):
     optimizer = optax.adam(0.1)
@@ -79,7 +79,7 @@ def test_the_state_of_an_optimizer_stays_each_peers_own(network, nnx, kind):
     np.testing.assert_allclose([read(tree)[1] for tree in trees], [0.1, -0.1], rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_modules_of_nnx_share_statistics_and_keep_their_random_keys(network, nnx):
     def create(seed):
         rngs = nnx.Rngs(seed)

@@ -90,7 +90,7 @@ def test_every_array_reaches_its_mean_and_keeps_its_constants_and_its_sign(array
             np.testing.assert_allclose(np.asarray(array, float), mean, precision, 1e-3 * scale)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_exchange_takes_little_more_memory_than_the_half_of_each_peer():
     generator = np.random.default_rng(0)
     pairs = [draw_pair("weights", 1.0, 2**18, np.float32, generator) for _ in range(32)]

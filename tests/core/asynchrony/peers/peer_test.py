@@ -71,7 +71,7 @@ def test_offers_that_cross_give_the_mean_and_not_a_swap(network):
     np.testing.assert_array_equal([x.mix(w) for x, w in zip(peers, trees, strict=True)], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_hung_peer_does_not_stop_the_exchanges_of_the_others(network):
     is_over = threading.Event()
     starts = draw(2)

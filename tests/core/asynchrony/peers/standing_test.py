@@ -64,7 +64,7 @@ def test_the_average_of_a_peer_that_has_not_heard_of_better_weights_is_those(net
         assert one.progress == 9000
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.release
 @pytest.mark.parametrize("number", [2, 3])
 @pytest.mark.parametrize("length", [1e4, 1e30])
 def test_a_step_far_too_long_harms_nobody_and_its_peer_starts_again(
@@ -93,7 +93,7 @@ def test_one_element_that_leaps_is_refused(network):
     assert np.abs(run.trees[1]["kernel"]).max() < 2
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("updates_of_the_lone_one", [0, 200, 900])
 def test_after_a_long_partition_all_merge_in_the_most_trained_weights(
     network, updates_of_the_lone_one

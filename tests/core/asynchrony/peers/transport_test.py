@@ -118,7 +118,7 @@ def last_counts(outputs):
     return [counts[-1] for x in outputs if (counts := re.findall(r"([\d,]+) own", x))]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_peers_meet_at_a_head_which_shows_them_though_memory_is_short(
     ray_head, monkeypatch, capfd
 ):
@@ -201,7 +201,7 @@ with ray_runtime.Actors(gradient, optimizer, key, gossamer.topology.ring(3), **o
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_takes_learners_as_machines_come_and_go(ray_head, tmp_path):
     node = *GOSSAMER, "node", os.environ["RAY_ADDRESS"], "--cpus", "2"
     with (

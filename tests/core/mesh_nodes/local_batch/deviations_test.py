@@ -13,7 +13,7 @@ from ..small_steps import SGD, Training, update
 LOCAL = gossamer.local_steps(SGD, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_queue_that_gets_averaged_is_logged():
     def step(tx, params, state, other, rows):
         queue = jax.lax.dynamic_update_slice(other["queue"], rows[:, 0], [other["position"]])
@@ -25,7 +25,7 @@ def test_a_queue_that_gets_averaged_is_logged():
         Training(LOCAL, step, other, local_batch=True).traffic()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_report_names_exactly_the_metrics_that_differ():
     def measure(rows):
         load = jax.nn.one_hot(rows[:, :3].argmax(1), 3).sum(0)

@@ -206,7 +206,7 @@ def test_lean_steps_are_those_of_the_loop_too(name):
     assert sent_outside_the_optimizer(traffic) <= 8
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["lookup", "sorted_experts", "map_of_collectives", "contrastive"])
 @pytest.mark.parametrize("options", [{"dense": True}, {"rate": 1}], ids=["sent_whole", "rate_1"])
 def test_a_compressor_gets_the_gradients_of_the_loop(name, options):
@@ -217,7 +217,7 @@ def test_a_compressor_gets_the_gradients_of_the_loop(name, options):
         assert sent_outside_the_optimizer(traffic) <= 8
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["map_of_collectives", "balanced_layers"])
 def test_on_explicit_axes(name):
     loss, mesh = loss_of(LAYERS[name]), make_mesh(2, 2, kind="Explicit")
@@ -226,6 +226,7 @@ def test_on_explicit_axes(name):
     assert sent_outside_the_optimizer(traffic) <= 8
 
 
+@pytest.mark.release
 def test_with_local_metrics_nothing_is_sent_between_exchanges():
     loss = loss_of(balanced_layers)
     mesh = make_mesh(2, 1)
@@ -245,7 +246,7 @@ def test_with_local_metrics_nothing_is_sent_between_exchanges():
     assert "see a node's part" in str(traffic)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["sorted_experts", "map_of_collectives", "map_of_experts"])
 def test_a_step_that_no_rule_covers_takes_this_meaning_with_one_warning(name):
     loss, mesh = loss_of(LAYERS[name]), make_mesh(2, 2)
@@ -256,6 +257,7 @@ def test_a_step_that_no_rule_covers_takes_this_meaning_with_one_warning(name):
     assert sent_outside_the_optimizer(traffic) <= 8
 
 
+@pytest.mark.release
 def test_a_kernel_in_scanned_layers_needs_no_other_meaning():
     loss, mesh = loss_of(scanned_kernel), make_mesh(2, 2)
     found, traffic = train(loss, LOCAL_STEPS, mesh)
@@ -263,6 +265,7 @@ def test_a_kernel_in_scanned_layers_needs_no_other_meaning():
     assert sent_outside_the_optimizer(traffic) <= 8
 
 
+@pytest.mark.release
 def test_all_nodes_skip_an_update_by_the_loss_of_the_whole_batch():
     mesh = make_mesh(2, 1)
     optimizer = gossamer.across_nodes(gossamer.sparse_adamw(0.1, dense=True), mesh)

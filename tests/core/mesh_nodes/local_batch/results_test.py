@@ -86,6 +86,7 @@ def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):
     chex.assert_trees_all_close(*run(metrics, batch_size, num_nodes), rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.release
 def test_what_examples_compute_together_is_the_mean_of_the_nodes():
     def together(rows):
         contrastive, pooled = jax.nn.logsumexp(rows @ rows.T, 1).mean(), jnp.tanh(rows.sum(0)).sum()
@@ -152,6 +153,7 @@ def test_noise_is_that_of_the_unchanged_program():
     chex.assert_trees_all_close(*run(noise), rtol=1e-6)
 
 
+@pytest.mark.release
 def test_nodes_never_draw_the_same_noise_for_their_examples():
     def noise(rows, running):
         def with_next_key(key, row):

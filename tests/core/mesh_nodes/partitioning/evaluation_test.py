@@ -140,8 +140,7 @@ def test_a_node_computes_with_its_own_weights_and_examples_alone(name, kind):
     chex.assert_trees_all_close(found, list(jax.device_get(expected)), atol=1e-6)
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(0, 6)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("name", CROSSING)
 def test_examples_that_need_each_other_get_each_other(name, kind):
@@ -165,8 +164,7 @@ MOVES = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(0, 2)
+@pytest.mark.release
 @pytest.mark.parametrize("first", MOVES)
 def test_any_two_moves_along_the_examples(first):
     """XLA has miscompiled such pairs on a sharded dimension, among them that of `jnp.repeat`."""

@@ -52,7 +52,7 @@ def test_the_table_has_every_pair():
     assert len({frozenset(row[:2]) for row in ROWS}) == 10
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("first", "second", "column", "cell"), CELLS)
 def test_a_cell(first, second, column, cell):
     function = (WITH_EXAMPLES if second == "S" else ON_WHOLE_ARRAYS)[column]

@@ -91,7 +91,7 @@ def step_from_own_weights(loss):
     return value, stepped, gossamer.measure_traffic(step, *arguments, mesh=mesh)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("loss", "only_sends_the_loss"),
     [
@@ -115,6 +115,7 @@ def test_each_node_trains_as_if_it_were_alone(loss, only_sends_the_loss):
     assert (traffic.num_messages < 2) == only_sends_the_loss
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("loss", "size"), [(layer_on_graphs, ROWS.size // VERTICES), (scaled_mean, 1)]
 )
@@ -125,6 +126,7 @@ def test_only_the_sum_and_its_gradient_are_sent_and_no_row_of_an_example(loss, s
     assert traffic.num_bytes == pytest.approx(outer_steps + sums_and_loss)
 
 
+@pytest.mark.release
 def test_a_step_of_adaptation_starts_from_each_nodes_own_weights():
     def fit(kernel, rows):
         return jnp.mean((rows @ kernel - rows) ** 2)
@@ -163,7 +165,7 @@ def sum_in_eight_bits(w, rows):
     return jnp.mean((rows @ w["in"] - rounded[None]) ** 2)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "loss",
     [

@@ -72,7 +72,7 @@ def on_one_device():
     return differentiate(gossamer.quantize(functools.partial(layers, lambda w: w)))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", GATHERS)
 @pytest.mark.parametrize("is_inside", [True, False])
 def test_gathered_weights_are_rounded_whole(name, is_inside):

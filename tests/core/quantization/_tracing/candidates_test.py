@@ -71,7 +71,7 @@ def test_a_gain_in_an_einsum_is_no_candidate(layers_first):
     assert list(find_candidates(model, params, (LEARNED,))) == ["kernels"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_gain_in_an_einsum_costs_what_a_multiplication_costs(optimized_code):
     def run(apply_gain):
         quantized = gossamer.quantize(with_gains(apply_gain), activation_bits=8)
@@ -83,7 +83,7 @@ def test_a_gain_in_an_einsum_costs_what_a_multiplication_costs(optimized_code):
     assert num_bytes <= 1.2 * plain_bytes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_file_with_quantized_gains_keeps_its_outputs(monkeypatch, tmp_path):
     model, path = with_gains(by_einsum), tmp_path / "model.safetensors"
     with monkeypatch.context() as of_release_0_8:
@@ -98,7 +98,7 @@ def test_a_file_with_quantized_gains_keeps_its_outputs(monkeypatch, tmp_path):
     np.testing.assert_array_equal(loaded.apply(loaded.params, LEARNED), expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_gain_keeps_the_learned_clips_that_checkpoints_have():
     learned = gossamer.core.quantization.pact_plus(4)
     policy = gossamer.Policy(gossamer.low_bits().weights, ((".*", learned),))

@@ -133,7 +133,7 @@ def test_images_do_not_depend_on_their_batch(channels, method):
     np.testing.assert_array_equal(together, jax.vmap(run, (0, None))(twice, x)[1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("channels", [64, 45])
 def test_codes_of_a_policy_give_the_sums_of_numpy(channels):
     params, x = {"kernel": draw(3, 3, channels, 200)}, np.abs(draw(2, 5, 4, channels)) - 0.3

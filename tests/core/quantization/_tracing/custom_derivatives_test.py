@@ -77,6 +77,7 @@ def reference_gradients(layer, clips, rounded):
     return jax.jit(jax.grad(loss, (0, 1, 2)))(clips, rounded, INPUTS)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("wrap", [with_jvp, with_vjp])
 def test_a_rule_gives_all_gradients_of_a_layer_whose_input_is_its_operand(wrap):
     layer = wrap(dense, factor=-2.0)
@@ -84,6 +85,7 @@ def test_a_rule_gives_all_gradients_of_a_layer_whose_input_is_its_operand(wrap):
     chex.assert_trees_all_close(actual, reference_gradients(layer, *values), atol=ATOL)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("wrap", [with_jvp, with_vjp])
 def test_the_clips_of_an_inner_activation_get_their_gradient_from_the_body(wrap):
     actual, *values = gradients(fused(wrap))
@@ -109,6 +111,7 @@ def test_clips_in_a_body_without_a_derivative_are_named():
     assert not any(map(np.any, jax.tree.leaves(of_clips["second/input"])))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("function", [two_layers(with_vjp(dense)), fused(with_jvp)])
 def test_shard_map_gives_the_clips_the_gradient_of_the_whole_batch(function):
     (expected, *_), clips, _ = gradients(function)

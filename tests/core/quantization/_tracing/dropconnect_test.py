@@ -34,6 +34,7 @@ class Dropped(nn.Module):
         return dropped({"kernel": self.param("kernel", nn.initializers.zeros, (64, 32))}, x, keep)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("function", [dropped, flax_dropped])
 def test_the_mask_applies_to_the_quantized_weight_and_to_its_gradient(function):
     keep = draw(40, 32, seed=2) > -1
@@ -52,6 +53,7 @@ def test_the_mask_applies_to_the_quantized_weight_and_to_its_gradient(function):
     np.testing.assert_allclose(actual[1]["kernel"], expected[1]["kernel"], atol=ATOL)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_eager", [False, True])
 def test_with_a_full_mask_the_inputs_are_quantized_as_without_dropconnect(is_eager):
     kernel, x = draw(64, 32, seed=1) / 8, draw(4, 64)
@@ -69,6 +71,7 @@ def test_straight_through_covers_the_weight():
     assert gossamer.pack_model(tx, jax.jit(tx.init)(PARAMS)).report.bits == {"kernel": 4}
 
 
+@pytest.mark.release
 def test_each_device_may_draw_its_own_mask():
     masks, network = draw(2, 40, 32, seed=2) > -1, gossamer.quantize(dropped, activation_bits=4)
     mesh = jax.make_mesh((2,), ("data",), (jax.sharding.AxisType.Auto,))

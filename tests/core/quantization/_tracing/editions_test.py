@@ -31,6 +31,7 @@ def test_a_new_lstm_gets_no_message():
         jax.eval_shape(model.apply, jax.eval_shape(model.init, jax.random.key(0), x), x)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("policy", [None, gossamer.q4_0()], ids=["own_format", "q4_0"])
 def test_every_entry_point_quantizes_the_same_weights_alike(policy):
     def function(params, x):
@@ -76,6 +77,7 @@ def test_repeated_calls_need_no_further_survey(monkeypatch):
     jax.eval_shape(network, PARAMS, X[:2])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_module", [False, True])
 def test_a_whole_weight_follows_its_shards_only_since_0_7_0(is_module):
     dense, x = nn.Dense(32, use_bias=False), draw(4, 64)

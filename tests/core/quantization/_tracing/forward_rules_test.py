@@ -52,7 +52,7 @@ def count_loops(compiled):
     return compiled.as_text().count(" while(")
 
 
-@pytest.mark.sampled(1, 2)
+@pytest.mark.release
 @pytest.mark.parametrize("activation_bits", [4, 32])
 @pytest.mark.parametrize("wrap", [with_vjp, with_jvp])
 def test_a_rule_costs_no_second_loop_and_sees_the_quantized_activations(wrap, activation_bits):
@@ -101,7 +101,7 @@ TRANSFORMS = {
 }
 
 
-@pytest.mark.sampled(0, 3)
+@pytest.mark.release
 @pytest.mark.parametrize("wrap", [with_vjp, with_jvp])
 @pytest.mark.parametrize("transform", TRANSFORMS)
 def test_scanned_layers_with_a_rule_compose_with_transforms(transform, wrap):
@@ -113,7 +113,7 @@ def test_scanned_layers_with_a_rule_compose_with_transforms(transform, wrap):
     chex.assert_trees_all_close(custom, plain, atol=ATOL)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("wrap", [with_vjp, with_jvp])
 def test_the_gradient_of_a_rule_has_gradients_itself(wrap):
     def differentiate_twice(function):
@@ -153,7 +153,7 @@ LSTM_PARAMS = {
 }
 
 
-@pytest.mark.sampled(1, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("activation_bits", [4, 8, 32])
 def test_the_lstm_keeps_its_own_backward_pass(activation_bits):
     x = draw(2, 5, 32)
@@ -168,6 +168,7 @@ def test_the_lstm_keeps_its_own_backward_pass(activation_bits):
     assert "scatter(" not in ours.as_text()  # the gradient of reading a weight by a gather
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not calls.register(), reason="the native kernels are not built")
 def test_an_lstm_with_dropconnect_runs_forward_once():
     def run(params, x):

@@ -27,6 +27,7 @@ def serve(weight, global_scale):
     return np.float32(weight.values) * np.repeat(np.float32(weight.scales) / global_scale, 16, -1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("way", ["quantize", "straight_through"])
 def test_one_global_scale_serves_the_trained_weights(way, tmp_path):
     with logs_nothing():
@@ -60,6 +61,7 @@ def test_a_matrix_of_a_far_smaller_size_keeps_its_values(factor):
     assert np.linalg.norm(error) <= 0.11 * np.linalg.norm(params["second"])
 
 
+@pytest.mark.release
 def test_the_projections_of_attention_share_their_global_scale():
     layer = nnx.MultiHeadAttention(2, 64, decode=False, dtype=jnp.bfloat16, rngs=nnx.Rngs(0))
     layer.key.kernel[...] *= 5

@@ -47,7 +47,7 @@ def assert_close(found, expected):
     np.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-4)
 
 
-@pytest.mark.sampled(0, 5, always=["by_token-0.0"])
+@pytest.mark.sampled(0, 0, always=["by_token-0.0"])
 @pytest.mark.parametrize("fill_value", [0.0, 0.5, None])
 @pytest.mark.parametrize("use", USES)
 def test_an_index_out_of_bounds_gets_the_fill_value(use, fill_value):
@@ -68,7 +68,7 @@ def test_an_index_out_of_bounds_gets_the_fill_value(use, fill_value):
     assert_close(gossamer.pack_model(network, EXPERTS)(X, IDS), expected[0])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_eager_module_fills_too_and_its_other_tokens_do_not_change():
     class Experts(eqx.Module):
         experts: jax.Array

@@ -62,7 +62,7 @@ def count_bytes(function, *shapes, **options):
     return memory.argument_size_in_bytes + memory.temp_size_in_bytes
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize(
     ("axis_type", "policy"), [(AxisType.Auto, "w4a8"), (AxisType.Explicit, "q4_0")]
@@ -88,7 +88,7 @@ def test_a_billion_weights_stay_sharded(axis_type, policy):
     assert quantized <= 1.15 * in_float
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("merges", [True, False])
 def test_lora_holds_no_copy_of_the_frozen_base(merges):

@@ -158,7 +158,7 @@ CUSTOM = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CUSTOM)
 def test_a_custom_derivative_sees_the_merged_weight(name):
     form, factors = CUSTOM[name]

@@ -82,7 +82,7 @@ def differentiate(apply, params):
 EQUIVALENT = PARAMS | {"w": SERVED - SCALE * PARAMS["a"] @ PARAMS["b"]}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_has_the_dropout_and_evaluation_the_served_weight():
     network = gossamer.quantize(layer, gossamer.q4_0())
     assert_close(differentiate(network, PARAMS), differentiate(layer, EQUIVALENT))
@@ -90,7 +90,7 @@ def test_training_has_the_dropout_and_evaluation_the_served_weight():
     assert_close(gossamer.pack_model(network, PARAMS)(X), X @ SERVED)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scanned_layers_of_a_module():
     def scan(params, x):
         step = jax.checkpoint(lambda x, params: (jnp.tanh(layer(params, x)), None))
@@ -111,7 +111,7 @@ def test_scanned_layers_of_a_module():
     assert_close(gossamer.round_weights(model).params["w"][1], SERVED)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_straight_through_and_calibration_merge_it_too():
     tx = gossamer.straight_through(optax.sgd(0.0), layer, X, policy=gossamer.q4_0())
     updates, _ = jax.jit(tx.update)(PARAMS, tx.init(PARAMS), PARAMS)

@@ -54,6 +54,7 @@ class Linen(nn.Module):
         )
 
 
+@pytest.mark.release
 def test_our_own_format_keeps_adapters_that_can_be_switched():
     model = gossamer.quantize(Nnx())
     calls = [ADAPTED, *OTHER_CALLS]

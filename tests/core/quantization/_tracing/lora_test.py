@@ -98,7 +98,7 @@ def test_straight_through_trains_and_exports_the_merged_weight():
     assert_close(gossamer.pack_model(tx, state)(X), X @ served)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_calibration_exports_the_fine_tuning():
     layer = nnx.LoRALinear(64, 64, lora_rank=16, rngs=nnx.Rngs(0))
     layer.kernel[...], layer.lora.lora_a[...], layer.lora.lora_b[...] = PARAMS.values()
@@ -111,7 +111,7 @@ def test_calibration_exports_the_fine_tuning():
     assert np.linalg.norm(exported - merged) < 0.12 * np.linalg.norm(merged)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", ["beside", "summed"])
 @pytest.mark.parametrize("rank", [48, 96])
 def test_an_adapter_of_any_rank_is_merged(name, rank):
@@ -121,7 +121,7 @@ def test_an_adapter_of_any_rank_is_merged(name, rank):
     assert_close(gossamer.round_weights(network, params)["w"], served)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "is_merged"), [("beside", False), ("summed", True)])
 def test_our_own_format_merges_only_what_the_model_sums_itself(name, is_merged):
     network = quantize(FORMS[name], gossamer.low_bits(activation_bits=32))

@@ -130,7 +130,7 @@ def test_whole_numbers_give_what_they_gave(name):
         assert float_share(products) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_ragged_matmul_that_contracts_two_axes_keeps_its_result():
     axes = jax.lax.RaggedDotDimensionNumbers((((1, 0), (0, 1)), ((), ())), [0], [])
 

@@ -16,6 +16,7 @@ VARIABLES = {"params": {"kernel": draw(32, 4, seed=1), "bias": draw(4, seed=2)}}
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("activations", [(), ((".*", pact_plus(8)),)], ids=["float", "learned"])
 def test_a_catch_all_rule_leaves_a_bias_in_float(activations):
     def train_and_pack(pattern):
@@ -27,6 +28,7 @@ def test_a_catch_all_rule_leaves_a_bias_in_float(activations):
     np.testing.assert_array_equal(train_and_pack(".*"), train_and_pack(".*/kernel"))
 
 
+@pytest.mark.release
 def test_a_rule_that_names_a_bias_is_refused():
     policy = gossamer.Policy(((".*/(kernel|bias)", max_abs(4)),))
     with pytest.raises(ValueError, match="params/bias, which `function` uses in no matmul"):

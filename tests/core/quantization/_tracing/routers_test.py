@@ -237,7 +237,7 @@ class NnxMixture(nnx.Module):
         return mixture({"router": self.router[...], "experts": self.experts[...]}, x)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_quantize_sends_each_token_to_the_experts_of_the_float_model():
     def route(params, x):
         return mixture(params, x), top_k_first(x @ params["router"])
@@ -249,7 +249,7 @@ def test_quantize_sends_each_token_to_the_experts_of_the_float_model():
     assert gossamer.pack_model(model, PARAMS).report.bits == {"router": 32, "experts": 4}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_output_layer_and_a_router_with_a_rule_of_its_own_are_quantized():
     (catch_all,) = gossamer.q4_0().weights
     named = gossamer.Policy((("router", catch_all[1]), catch_all))
@@ -258,7 +258,7 @@ def test_an_output_layer_and_a_router_with_a_rule_of_its_own_are_quantized():
         assert gossamer.pack_model(model, PARAMS).report.bits == {"router": 4, "experts": 4}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_linen_and_straight_through_leave_the_router_in_float():
     model = gossamer.quantize(LinenMixture(), gossamer.q4_0())
     shapes = jax.eval_shape(model.init, jax.random.key(0), X)
@@ -269,7 +269,7 @@ def test_linen_and_straight_through_leave_the_router_in_float():
     assert gossamer.pack_model(tx, tx.init(PARAMS)).report.bits == {"router": 32, "experts": 4}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("transform", [lambda function: function, nnx.jit], ids=["eager", "jit"])
 def test_the_first_call_of_an_nnx_module_leaves_the_router_in_float(transform):
     model = gossamer.quantize(NnxMixture(), gossamer.q4_0())
@@ -280,7 +280,7 @@ def test_the_first_call_of_an_nnx_module_leaves_the_router_in_float(transform):
     assert gossamer.pack_model(model).report.bits == {"router": 32, "experts": 4}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_calibration_leaves_the_router_in_float():
     params = PARAMS | {"experts": PARAMS["experts"][..., :2]}  # so the router is a third of all
     options = {"compare": False, "mixed": False, "show_progress": False}

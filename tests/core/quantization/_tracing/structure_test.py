@@ -61,6 +61,7 @@ def find_error(found, expected):
     return np.linalg.norm(found - expected) / np.linalg.norm(expected)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", UNITS)
 def test_inputs_in_different_units_have_the_usual_error_and_exact_gradients(name, tmp_path):
     units = np.float32(UNITS[name])
@@ -106,6 +107,7 @@ def test_an_unused_input_has_its_gradient_behind_dropconnect():
     np.testing.assert_allclose(gradients["kernel"][5], 2 * X[:, 5].sum(), rtol=1e-5)
 
 
+@pytest.mark.release
 def test_fine_tuning_a_packed_weight_survives_its_unused_input():
     network = gossamer.quantize(dense)
     network.init(WITH_UNUSED, X)
@@ -116,6 +118,7 @@ def test_fine_tuning_a_packed_weight_survives_its_unused_input():
     assert find_error(apply(nudged, X), small(X)) < 0.01
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("channels", [32, 20], ids=["by pixels", "by patches"])
 def test_channels_in_different_units_have_the_usual_error(channels):
     units, layer = np.float32(UNITS["one large"][:channels]), nn.Conv(32, (3,), use_bias=False)

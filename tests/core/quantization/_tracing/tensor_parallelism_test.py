@@ -52,7 +52,7 @@ def draw_params(weights):
     return {name: draw(*x[0], seed=seed) / 8 for seed, (name, x) in enumerate(weights.items())}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", LAYERS)
 def test_the_whole_weights_give_the_outputs_of_their_shards(name, tmp_path):
     function, weights = LAYERS[name]
@@ -99,7 +99,7 @@ def train(model, params):
     return jax.jit(lambda params: jax.vjp(jax.jit(model), params, X)[0])(params)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("earlier_devices", [None, 4])
 def test_a_call_before_training_decides_nothing(earlier_devices):
     function, weights = LAYERS["columns and rows"]
@@ -110,7 +110,7 @@ def test_a_call_before_training_decides_nothing(earlier_devices):
     np.testing.assert_allclose(gossamer.pack_model(network, params)(X), trained, atol=ATOL)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_init_of_linen_decides_nothing():
     model = gossamer.quantize(nn.Dense(32, use_bias=False))
     variables = jax.jit(model.init)(jax.random.key(0), X)

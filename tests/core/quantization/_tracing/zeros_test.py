@@ -113,7 +113,7 @@ def test_a_module_keeps_its_zeros_in_its_file(tmp_path):
     assert not np.tril(gossamer.round_weights(small).kernel[...], -1).any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_straight_through_and_calibration_keep_them_too():
     params = {"kernel": CAUSAL, "head": DENSE}
 

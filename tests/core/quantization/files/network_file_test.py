@@ -99,7 +99,7 @@ def test_other_parameters_keep_their_type(tmp_path):
     chex.assert_trees_all_equal(load(tmp_path / "network", params)[0], params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
     params, x, weights = {"w": draw(8, 4)}, draw(9, 8), (("w", max_abs(4)),)
     network = quantize(dense, Policy(weights, ((".*", pact_plus(4)),)))

@@ -36,7 +36,7 @@ def draw_codes(bits, shape, *, dtype=np.int8):
     return Quantized(jnp.asarray(codes, dtype), jnp.asarray(scale), bits, 2 ** (bits - 1))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("bits", [2, 3, 4, 8])
 def test_codes_come_back_bit_for_bit(bits):
     layers = {f"layer_{i}": {"kernel": draw_codes(bits, s)} for i, s in enumerate(SHAPES)}

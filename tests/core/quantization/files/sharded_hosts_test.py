@@ -8,16 +8,11 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "variants",
-    [
-        pytest.param(["linen"], marks=pytest.mark.slow, id="linen"),
-        pytest.param(
-            ["q4_0", "three bits", "nnx", "straight_through", "speech"],
-            marks=pytest.mark.release,
-            id="others",
-        ),
-    ],
+    [["linen"], ["q4_0", "three bits", "nnx", "straight_through", "speech"]],
+    ids=["linen", "others"],
 )
 def test_two_processes_save_a_sharded_model(variants, tmp_path, free_address):
     command = [sys.executable, Path(__file__).with_name("sharded_hosts.py"), free_address()]

@@ -25,7 +25,7 @@ def pack(function, params, x, bits):
     return gossamer.pack_model(model, params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_each_bit_less_saves_one_bit_a_weight(tmp_path):
     params, sizes = {"w": draw(512, 512)}, {}
     for bits, version in (2, VERSION_3), (3, VERSION_3), (4, VERSION_2):
@@ -52,7 +52,7 @@ def test_a_narrow_file_holds_the_documented_bit_stream(bits, tmp_path):
     chex.assert_trees_all_equal(loaded.params, small.params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("bits", [2, 3])
 def test_tables_stacks_and_convolutions_of_odd_sizes_come_back(bits, tmp_path):
     def network(params, tokens):
@@ -67,7 +67,7 @@ def test_tables_stacks_and_convolutions_of_odd_sizes_come_back(bits, tmp_path):
     chex.assert_trees_all_equal(load(tmp_path / "network", params)[0], small.params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fine_tuned_and_sharded_weights_come_back(tmp_path):
     with jax.set_mesh(jax.make_mesh((2,), ("model",), (jax.sharding.AxisType.Explicit,))):
         params = {"w": jax.device_put(draw(64, 64), jax.P(None, "model"))}

@@ -63,7 +63,7 @@ def test_weights_are_rounded_as_by_gguf_which_then_leaves_them():
     np.testing.assert_array_equal(rounded, by_gguf(rounded))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_onnx_runtime_finds_the_packed_codes_also_in_a_short_last_group():
     rounded, packed = round_kernel(draw_hard_matrix(70))
     codes, scales = by_onnx_runtime(rounded)
@@ -95,7 +95,7 @@ class Decoder(nn.Module):
         return table.attend(nn.DenseGeneral(64, (-2, -1), name="out")(jnp.tanh(heads)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_groups_follow_the_inputs_and_the_float_model_gives_the_trained_outputs(tmp_path):
     model, tokens = gossamer.quantize(Decoder(), gossamer.q4_0()), np.arange(5)
     variables = jax.jit(model.init)(jax.random.key(0), tokens)

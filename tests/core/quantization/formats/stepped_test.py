@@ -34,7 +34,7 @@ def test_the_quantizer_follows_the_definition(bits):
     np.testing.assert_allclose(found, round_rows(rows, bits), atol=1e-5)
 
 
-@pytest.mark.sampled(0, 4)
+@pytest.mark.release
 @pytest.mark.parametrize("bits", [2, 3, 4])
 @pytest.mark.parametrize(
     ("function", "shape"),

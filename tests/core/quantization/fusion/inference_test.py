@@ -63,6 +63,7 @@ USES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("use", USES)
 def test_a_traced_or_sharded_call_is_apply(small, fusions, use):
     expected = USES[use](lambda x: jax.jit(small.apply)(small.params, x))

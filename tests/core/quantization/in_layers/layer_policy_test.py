@@ -58,7 +58,7 @@ def test_quantizers_that_need_tracing_are_refused_among_the_layers_rules():
         gossamer.quantize(MODEL, dataclasses.replace(RECIPE, weights=gossamer.nvfp4().weights))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_edited_policy_runs_in_the_models_own_layers():
     floats = jax.jit(MODEL.init)(jax.random.key(0), LABELS)
 
@@ -73,7 +73,7 @@ def test_an_edited_policy_runs_in_the_models_own_layers():
     assert np.abs(run(("layer_2/.*", max_abs(2))) - named).max() > 1e-3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_float_layer_beside_packed_ones_is_quantized():
     model = gossamer.quantize(MODEL, "int4_bac")
     variables = jax.jit(model.init)(jax.random.key(0), LABELS)

@@ -68,7 +68,7 @@ def test_what_flax_restores_gets_plain_weights():
         upgrade_checkpoint(restored, {"params": {"kernel": KERNEL}})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:.* of the weights stay in float")
 def test_boxes_and_masks_are_restored_and_the_argument_selects_the_rules():
     model = gossamer.quantize(Gated(), release="0.5.0")
@@ -99,7 +99,7 @@ def test_release_0_5_0_rounds_a_mask_and_a_table_that_is_compared():
     assert gossamer.pack_model(network, params).report.bits == dict.fromkeys(params, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_levels_of_release_0_5_0_do_not_grow():
     network = gossamer.quantize(lambda params, x: x @ params["kernel"], activation_bits=32)
     network.init({"kernel": KERNEL}, X)

@@ -23,7 +23,7 @@ class Model(eqx.Module):
         return self.network(self.dropout(x, key=key))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(tmp_path):
     keys = jax.random.split(jax.random.key(0), len(X))
     model, optimizer = gossamer.quantize(Model(0)).init(X[0], key=keys[0]), optax.adam(1e-2)

@@ -52,7 +52,7 @@ def step(state, statistics, key):
     return state.apply_gradients(grads=gradients), changed["batch_stats"], value
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("policy", POLICIES)
 def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
     model = gossamer.quantize(Net(), POLICIES[policy])
@@ -84,7 +84,7 @@ def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy,
     np.testing.assert_allclose(without_kernels, outputs[:5], atol=0.03 * np.abs(outputs).max())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_other_methods_flags_and_float_variables():
     floats = jax.jit(Net().init)(KEY, IMAGES)
     model = gossamer.quantize(Net(), activation_bits=8, keep=".*/head/kernel")
@@ -98,7 +98,7 @@ def test_other_methods_flags_and_float_variables():
     assert 1e-3 < np.linalg.norm(rounded - exact) / np.linalg.norm(exact) < 0.15
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_function_takes_keywords_and_its_file_has_the_one_loader(tmp_path):
     variables = jax.jit(Net().init)(KEY, IMAGES)
     network = gossamer.quantize(Net().apply, POLICIES["learned clips"])
@@ -201,7 +201,7 @@ def test_the_gates_of_an_optimized_lstm_are_rounded_as_those_of_a_plain_one():
     np.testing.assert_allclose(*outputs, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_packed_weight_may_be_made_in_setup():
     model = gossamer.quantize(nn.Sequential([nn.Embed(128, 32)]))
     small = gossamer.pack_model(model, variables := model.init(KEY, LABELS))

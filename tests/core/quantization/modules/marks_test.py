@@ -87,6 +87,7 @@ def test_methods_of_any_kind_are_quantized_and_run_once():
         assert [module.choose(X)] == CALLS == [product(X).argmax()]
 
 
+@pytest.mark.release
 def test_methods_that_manage_weights_get_their_floats():
     model = gossamer.quantize(Layer()).init(X)
     model.halve()

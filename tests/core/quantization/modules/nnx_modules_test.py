@@ -45,7 +45,7 @@ def step(model, optimizer):
     return value
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("policy", [None, LEARNED], ids=["ready", "learned clips"])
 def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
     original = Model()
@@ -88,7 +88,7 @@ def test_methods_and_submodules_change_what_the_float_ones_change():
         assert 0 < np.linalg.norm(rounded - exact) < 0.2 * np.linalg.norm(exact)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_rounded_module_trains_on_from_its_codes():
     model = Model()
     model.eval()
@@ -113,7 +113,7 @@ def test_only_learned_clips_need_init():
         gossamer.quantize(model)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("policy", [None, LEARNED], ids=["ready", "learned clips"])
 def test_explicit_shardings_of_weights_and_activations_change_nothing(policy):
     class Sharded(nnx.Module):
@@ -152,7 +152,7 @@ class Classifier(nnx.Module):
         return self.head(nnx.relu(self.layer(x)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_classes_made_at_run_time_keep_their_attribute_names():
     x, policy = jax.random.normal(jax.random.key(0), (8, 64)), gossamer.q4_0(keep="head/kernel")
     model = gossamer.quantize(Classifier(has_new_classes=True), policy)
@@ -176,7 +176,7 @@ def test_a_file_with_numbered_attributes_loads_into_classes_made_at_run_time(tmp
         gossamer.load_pretrained(path, Classifier(1))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_packed_module_runs_in_inference_mode_and_leaves_its_source_alone(tmp_path):
     def make():
         rngs = nnx.Rngs(0)

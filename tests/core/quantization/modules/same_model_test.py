@@ -113,7 +113,7 @@ def draw_steps(random, is_eager):
 
 
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(36))
 def test_a_model_is_the_float_one_on_rounded_weights(seed):
     random = np.random.default_rng(seed)
@@ -181,7 +181,7 @@ def draw_checkpoint(random, like, bits, oracle):
 
 
 @pytest.mark.filterwarnings("ignore:.*of the weights stay in float", "ignore:Another module")
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [10, *range(10), 11])  # 10 has a mask within `nnx.jit`
 def test_a_model_is_the_float_one_on_rounded_weights_and_inputs(seed):
     random = np.random.default_rng(100 + seed)

@@ -28,7 +28,7 @@ def gaussian_policy(params, x):
     return (x @ params["kernel"] @ params["own"]["mean"]) * params["own"]["scale"][None]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("function", "mean"), [(standardized, X[:1]), (prototypes, X), (gaussian_policy, KERNEL)]
 )
@@ -41,7 +41,7 @@ def test_an_array_named_mean_is_packed_quietly(function, mean):
     np.testing.assert_allclose(packed(X), expected, atol=1e-5)  # sums of 64 terms
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_statistics_left_in_a_split_state_are_logged_and_the_remedy_works(nnx):
     rngs = nnx.Rngs(0)
     layers = nnx.Linear(64, 32, rngs=rngs), nnx.BatchNorm(32, momentum=0.5, rngs=rngs)
@@ -105,7 +105,7 @@ def train_only_parameters(nnx, plain, method):
     return outputs, lambda: gossamer.pack_model(tx, state, module=model)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "options"),
     [
@@ -132,7 +132,7 @@ def test_a_frozen_or_unused_norm_is_packed_with_its_initial_statistics(nnx, meth
     np.testing.assert_allclose(found, expected, atol=1e-5)  # sums of 64 terms
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["batch", "ema"])
 def test_the_first_state_of_a_trained_equinox_module_is_refused(mode):
     def make():

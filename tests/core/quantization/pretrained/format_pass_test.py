@@ -71,7 +71,7 @@ def test_q4_0_beats_plain_gptq():
     assert error(dense, ours, {"w": WEIGHT}) < error(dense, {"w": codes * steps}, {"w": WEIGHT})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_export_has_the_types_of_training_and_the_weights_that_were_measured(calibrated):
     policy, small = calibrated
     model, rounded = nearest(dense, policy, {"w": WEIGHT})
@@ -99,7 +99,7 @@ def test_export_survives_saving_and_serialization(calibrated, tmp_path):
     np.testing.assert_allclose(found, small(TEST), atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 def test_further_training_stays_in_the_format(calibrated):
     _, small = calibrated
     params = gossamer.trainable(small.params)
@@ -114,7 +114,7 @@ def test_further_training_stays_in_the_format(calibrated):
     np.testing.assert_allclose(small.apply(moved, TEST), TEST @ found, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_distilled_scales_are_those_that_the_runtime_stores(tmp_path):
     small = calibrate(dense, {"w": WEIGHT}, BATCHES, policy=gossamer.q4_0(), damping=1e3)
     options = {"steps": 20, "learning_rate": 3e-3, "show_progress": False}
@@ -134,7 +134,7 @@ def test_refit_solves_the_ridge_regression():
     np.testing.assert_allclose(found, np.linalg.lstsq(*system)[0], atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_later_layers_correct_the_errors_of_earlier_ones(monkeypatch):
     def measure():
         small = calibrate(residual, LAYERS, BATCHES, policy=gossamer.q4_0(), compare=False)
@@ -148,7 +148,7 @@ def test_later_layers_correct_the_errors_of_earlier_ones(monkeypatch):
     assert refitted < 0.9 * measure()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "up",
     [
@@ -185,7 +185,7 @@ def test_adapter_of_a_kept_weight_is_merged_too_unless_lora_is_false():
     np.testing.assert_array_equal(separate.params["b"], ADAPTER["b"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_matrices_that_vllm_fuses_share_their_global_scale():
     def gated(params, x):
         return (jnp.tanh(x @ params["first"]) * (x @ params["second"])) @ params["third"]
@@ -199,7 +199,7 @@ def test_matrices_that_vllm_fuses_share_their_global_scale():
     assert third == pytest.approx(50 * first)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tied_table_loop_and_attention_heads_beat_nearest_rounding():
     class Model(nn.Module):
         @nn.compact
@@ -222,7 +222,7 @@ def test_tied_table_loop_and_attention_heads_beat_nearest_rounding():
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_interrupted_call_resumes_with_the_same_result(tmp_path, monkeypatch):
     options = {"policy": gossamer.nvfp4(), "checkpoints": tmp_path}
     expected = calibrate(residual, LAYERS, BATCHES, **options)
@@ -240,7 +240,7 @@ def test_interrupted_call_resumes_with_the_same_result(tmp_path, monkeypatch):
     assert 0 < len(calls) <= 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_sharded_weights_give_the_same_error(kind):
     expected = calibrate(dense, {"w": WEIGHT}, BATCHES, policy=gossamer.q4_0())

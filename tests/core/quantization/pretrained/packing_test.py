@@ -40,7 +40,7 @@ def loss_of(apply, params, tokens):
     return optax.softmax_cross_entropy_with_integer_labels(apply(params, tokens), tokens).mean()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_starts_at_the_codes_and_changes_them(small, tmp_path):
     params, run = gossamer.trainable(small.params), jax.jit(small.apply)
     np.testing.assert_array_equal(run(params, TOKENS), run(small.params, TOKENS))
@@ -71,7 +71,7 @@ def test_training_starts_at_the_codes_and_changes_them(small, tmp_path):
     assert (before.lines != after.lines).mean() > 0.2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradients_are_those_of_the_float_network_with_the_rounded_weights():
     variables = jax.jit(Net().init)(jax.random.key(0), TOKENS)
     options = {"activation_bits": 8, "mixed": False, "show_progress": False}
@@ -94,14 +94,14 @@ def test_gradients_are_those_of_the_float_network_with_the_rounded_weights():
         assert np.linalg.norm(ours - exact) < 0.03 * np.linalg.norm(exact)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_weights_that_are_not_finite_are_not_packed(small):
     params = jax.tree.map(lambda x: x * jnp.nan, gossamer.trainable(small.params))
     with pytest.raises(ValueError, match="params/Conv_0/kernel is not finite"):
         gossamer.pack_model(small, params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("size", [0, 1e-4])
 def test_a_matrix_that_starts_near_zero_can_grow(size):
     x, start, grown = np.random.default_rng(0).normal(size=(3, 32, 32)).astype(np.float32)

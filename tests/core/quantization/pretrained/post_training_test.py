@@ -90,7 +90,7 @@ def test_outliers_and_correlations_cost_less_than_with_nearest_codes():
     assert found.report.divergence == pytest.approx(ours**2, rel=1e-2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sections_are_rounded_as_matrices_whose_inputs_are_independent(monkeypatch):
     monkeypatch.setattr(_grams, "_PANEL", 64)
     w, x = draw(256, 24), draw(300, 30, seed=1) @ draw(30, 256, seed=2)
@@ -105,7 +105,7 @@ def test_sections_are_rounded_as_matrices_whose_inputs_are_independent(monkeypat
     assert np.isnan(found.report.divergence)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_strong_damping_suits_inputs_unlike_the_batches():
     w, seen, unseen = draw(128, 32), draw(90, 128, seed=1), draw(500, 128, seed=2)
 

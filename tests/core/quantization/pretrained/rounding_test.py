@@ -19,7 +19,7 @@ def measure_error(units):
     return np.mean((jax.jit(small.apply)(small.params, rows[2]) - exact) ** 2) / np.mean(exact**2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_columns_in_their_own_units_lose_no_more_than_standardized_ones():
     standardized = measure_error(np.ones(64))
     spread = 10 ** np.random.default_rng(1).uniform(-1, 5, 64)

@@ -91,7 +91,7 @@ def test_sections_are_the_diagonal_blocks_of_each_expert_s_gram_matrix():
     np.testing.assert_allclose(grams, expected, atol=1e-5)  # sums of 20 terms
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_own_format", [True, False])
 def test_sections_are_quantized_as_one_matrix_with_independent_sections(is_own_format):
     weight, x = draw(384, 16), draw_correlated(200, 384, rank=20)
@@ -110,7 +110,7 @@ def test_sections_are_quantized_as_one_matrix_with_independent_sections(is_own_f
     assert np.mean(found == expected) > 0.95  # A tie that rounds the other way changes later rows.
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("small_sections")
 @pytest.mark.parametrize(
     ("policy", "inputs"), [(None, 300), (gossamer.nvfp4(), 304), (gossamer.int4(), 384)]

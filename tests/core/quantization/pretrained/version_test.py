@@ -26,7 +26,7 @@ def quantize(**options):
     return quantize_pretrained(apply, params, batches, show_progress=False, **options)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_miniature_gets_the_codes_and_the_layout_of_this_number():
     small = quantize()
     holding.check_weights(f"quantizer-{QUANTIZER_VERSION}", small.params)
@@ -34,7 +34,7 @@ def test_a_miniature_gets_the_codes_and_the_layout_of_this_number():
     assert layout == (2, {"table": 4, "first": 4, "second": 4}, 10_752)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_blocks_of_another_quantizer_are_not_resumed(tmp_path, monkeypatch):
     quantize(checkpoints=tmp_path)
     blocks = len([*tmp_path.iterdir()])

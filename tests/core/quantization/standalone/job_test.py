@@ -171,7 +171,7 @@ def test_images_and_convolutions(tmp_path):
     assert (tmp_path / "small.onnx").stat().st_size < path.stat().st_size / 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_graph_trains_on_and_goes_back_to_onnx(tmp_path):
     path = onnx_models.write_perceptron(tmp_path / "model.onnx")
     apply, params = gossamer.from_onnx(path)
@@ -199,7 +199,7 @@ def test_a_bare_file_takes_arrays(tmp_path, capsys):
     assert error(gossamer.load_pretrained("small.safetensors")(rows), apply(params, rows)) < 0.03
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_streaming_network_takes_a_state_and_a_scalar(tmp_path, capsys, monkeypatch):
     b, generator = onnx_models.Builder(), np.random.default_rng(0)
     y = b.Mul(b.Add(b.MatMul("x", b.weight("w", 64, 64)), "state"), "gain")

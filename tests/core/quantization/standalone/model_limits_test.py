@@ -44,7 +44,7 @@ def counts_from_two(tmp_path, monkeypatch):
     return StandaloneModel(apply, params, describe(apply, params).report, reader, head)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_texts_are_cut_to_the_positions_that_can_be_used(counts_from_two, tmp_path, monkeypatch):
     model, texts = counts_from_two, ["w7 " * 99]
     words, positions = model.params["words"], model.params["positions"]

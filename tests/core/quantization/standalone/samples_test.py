@@ -130,7 +130,7 @@ def test_objects_are_refused_only_where_an_input_needs_them(read_arrays):
         read_arrays(takes(names=("n",)), names=names)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_of_many_large_samples_only_those_that_are_used_are_held(tmp_path):
     images = np.broadcast_to(np.uint8(1), (1000, 3, 224, 224))
     np.savez_compressed(tmp_path / "images.npz", images)

@@ -20,7 +20,7 @@ def _(float64):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hydrogen_in_a_weak_field():
     """Perturbation of exp(-2 r) by b^2 r^2 / 8 with polynomials: 3/64 b^2 - 159/65536 b^4."""
     field = np.array([0.1, 0.2])
@@ -105,7 +105,7 @@ def test_measured_radii_and_shifts(name, state, radius, coefficient):
     assert coefficient[0] < shift < coefficient[1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_terms_of_valleys_and_turns():
     material, field = find("WSe2/hBN"), np.array([0.0, 10.0])
     levels = solve_magnetoexciton(

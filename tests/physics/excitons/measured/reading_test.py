@@ -20,7 +20,7 @@ def read(energy, values, name="column 2", **setup):
     return named, " ".join(reading.notes)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_luminescence_is_told_by_its_shape_and_a_cosmic_ray_is_no_line():
     energy, counts = luminescence()
     counts[np.searchsorted(energy, 1790.0)] += 3000

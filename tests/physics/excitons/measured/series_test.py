@@ -106,7 +106,7 @@ def test_a_gate_sweep_of_reflectance():
     assert found == {"1s": [1650, 1651, 1652], "trion": [1622] * 3}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_long_series_leaves_out_a_lone_line_unless_it_is_the_highest():
     lines = {volts: [(1650, 1.5, 3000)] for volts in range(25)}
     lines[5].append((1605, 1.5, 500))

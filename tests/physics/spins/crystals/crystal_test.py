@@ -20,7 +20,7 @@ def energy_of(crystal, size, spiral):
     return total
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["triangular", "honeycomb", "square"])
 def test_energies_are_those_of_the_lattice_model(kind):
     size, constant = (6, 6), 0.4

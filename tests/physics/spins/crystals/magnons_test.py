@@ -168,7 +168,7 @@ def test_spirals_of_every_period(period):
     np.testing.assert_allclose(found, np.sort(exact), **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("pitch", [0.02, 1 / 13, 0.202])
 def test_an_instability_warns_at_any_wave_vector(pitch):
     with pytest.warns(UserWarning, match="not stable") as caught:

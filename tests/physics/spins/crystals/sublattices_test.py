@@ -9,7 +9,7 @@ from gossamer.physics.units import BOLTZMANN
 from .magnets import layer, nearest_pairs
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_ferrimagnet_has_the_exact_magnetizations_of_its_sublattices(key):
     """Ising spins on the corners and edges of squares, by the decoration transformation.
 

@@ -58,7 +58,7 @@ def sum_pairs(model, spins):
     return total
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", BASIS)
 @pytest.mark.parametrize("stacking", ["AA", "AB"])
 def test_energy_is_the_sum_over_pairs(key, kind, stacking):
@@ -106,7 +106,7 @@ def test_dipoles_against_sums_over_pairs(key, kind, periodic):
     np.testing.assert_allclose(found, DIPOLE * 9 * total, rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_grids(key):
     lattice = Lattice("honeycomb", (4, 5), 3)
     values = jax.random.normal(key, lattice.shape)

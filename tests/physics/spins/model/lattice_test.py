@@ -57,7 +57,7 @@ def test_neighbors_stand_beside_each_other(kind, layers, stacking):
         assert (color[:, 0] != color[:, 1]).all()
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", BASIS)
 def test_number_of_bonds(kind):
     lattice = Lattice(kind, (6, 12), 4)

@@ -68,7 +68,7 @@ def parse_vtk(content):
     return np.concatenate([found[b"POINTS"], found[b"VECTORS"]], 1), title.decode()
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_files_hold_each_spin_at_its_place(tmp_path, lattice):
     spins = heat_bath(SpinModel(lattice)).init(jax.random.key(0), 10.0).spins
     expected = sites(lattice, spins)

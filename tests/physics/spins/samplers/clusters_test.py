@@ -18,7 +18,7 @@ LATTICES = [
 ]
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("lattice", LATTICES, ids=lambda lattice: lattice.kind)
 @pytest.mark.parametrize("share", [0.2, 0.4, 0.9])
 def test_labels_are_the_smallest_site_of_each_component(lattice, share):

@@ -44,7 +44,7 @@ def test_the_gradient_by_the_anisotropy_is_an_error():
         jax.jit(slope)(0.1)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize(
     ("make", "spin"),
     [
@@ -65,7 +65,7 @@ def test_the_gradient_by_the_temperature_is_an_error(make, spin):
         jax.eval_shape(jax.grad(observe), KELVIN)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_the_guides_reweighting_gives_the_specific_heat_of_finite_differences():
     guide = (Path(__file__).parents[4] / "docs/spins.md").read_text(encoding="utf-8")

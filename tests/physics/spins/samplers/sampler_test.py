@@ -20,7 +20,7 @@ def test_known_answers():
         assert tuple(int(each[0]) for each in found) == answer
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_uniforms_and_the_circle(key):
     count = jnp.arange(200_000, dtype=jnp.uint32)
     draw = jax.jit(lambda key: three_uniforms(*threefry(words(key), count, count * 0)))

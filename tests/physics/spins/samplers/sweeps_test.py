@@ -126,7 +126,7 @@ def test_samplers_of_vectors_agree(name):
             assert a.error < 0.03
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_over_relaxation_keeps_the_energy(key):
     model = SpinModel(Lattice("honeycomb", (4, 4), 3), exchange_anisotropy=0.5, interlayer=0.3)
     sampler = over_relaxation(model)
@@ -143,7 +143,7 @@ def test_over_relaxation_keeps_the_energy(key):
     assert (new.spins[:, ~model.lattice.occupied] == 0).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_cold_spins_stay_and_long_steps_are_refused():
     model = SpinModel(Lattice("triangular", (3, 3)), anisotropy=0.2)
     series = sample(heat_bath(model), 1e-4, measurements=10, how="up")

@@ -43,7 +43,7 @@ def test_curves_are_inline_svg_in_the_colors_of_the_page(draw):
     assert not [color for color in figures._VARIABLES if color in svg]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_figures_share_no_id_and_repeat_exactly():
     def read_ids(svg):
         return [e.get("id") for e in ElementTree.fromstring(svg).iter() if e.get("id")]

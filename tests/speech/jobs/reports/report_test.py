@@ -114,7 +114,7 @@ def test_page_speaks_to_screen_readers():
     assert "thank at 0.00 seconds, to at 0.30 seconds" in canvas["aria-label"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_texts_cannot_become_markup():
     hostile = "<script>alert(1)</script> \"'&<b onload=x>"
     prompt = make_prompt(name=hostile, reference=hostile, hypothesis=hostile + " <i>")
@@ -161,14 +161,14 @@ def test_page_without_prompts_and_metrics():
     assert "Real-time factor" not in page.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_caption_tells_what_its_figure_shows():
     alone = [line | {"consensus_distance": 0.0} for line in LOG]
     pages = [report.render_report(make_run(), [], log) for log in (LOG, alone)]
     assert ["weights lie from their mean" in page for page in pages] == [True, False]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_same_run_gives_the_same_page():
     first, second = (report.render_report(make_run(), [make_prompt()], LOG) for _ in range(2))
     assert first == second

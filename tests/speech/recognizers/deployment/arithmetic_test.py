@@ -54,7 +54,7 @@ def multiply(kind, x, weight, quantizer, clips, bias=None):
     return run(graph, x=x)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("blocks", [TENSOR, MATRIX, gates(4)], ids=lambda blocks: blocks.kind)
 @pytest.mark.parametrize("name", ACTIVATIONS)
@@ -134,7 +134,7 @@ def test_blockwise_products_round_one_operand_to_8_bits(inputs):
     assert (error > 0).any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_parts_with_scales_of_their_own():
     weight = quantized_weight(sawb_plus(4, gates(4)))
     codes = np.random.default_rng(2).integers(-7, 8, (ROWS, INPUTS))

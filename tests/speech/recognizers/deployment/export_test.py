@@ -54,7 +54,7 @@ runpy.run_path("exported", run_name="__main__")
     assert done.returncode == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_folder_refuses_a_second_writer_with_its_own_filelock(make_recognizer, noise, tmp_path):
     export(make_recognizer(), tmp_path / "exported")
     soundfile.write(tmp_path / "noise.wav", noise(1.0), 8000)
@@ -109,7 +109,7 @@ def test_four_bits_make_small_files(make_recognizer, tmp_path):
     assert 6 < sizes[None] / sizes["int4_paper"] < 8
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_refusals_leave_nothing(make_recognizer, tmp_path):
     made = make_recognizer()
     (tmp_path / "there").mkdir()
@@ -126,7 +126,7 @@ def test_refusals_leave_nothing(make_recognizer, tmp_path):
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["there"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_export_is_replaced_when_the_new_one_is_complete(make_recognizer, tmp_path):
     export(make_recognizer("int8"), tmp_path / "exported")
     with pytest.raises(ValueError, match=r"exported: exists; .* `overwrite`"):

@@ -61,7 +61,7 @@ def test_encoder(make_recognizer, quantize, kind, reduce_after):
         np.testing.assert_allclose(found, expected[padding == 0], **CLOSE)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 @pytest.mark.parametrize("lookahead", [0, 3])
 def test_encoder_in_parts(make_recognizer, quantize, lookahead):
@@ -111,7 +111,7 @@ def test_predictor(make_recognizer, quantize, kind):
         np.testing.assert_allclose(ours, np.asarray(theirs), **CLOSE)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("joiner", ["additive", "multiplicative"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_joiner(make_recognizer, quantize, joiner):

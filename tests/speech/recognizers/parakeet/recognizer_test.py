@@ -37,7 +37,7 @@ def recording(tmp_path):
     return str(tmp_path / "sweep.wav")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["tdt", "rnnt"])
 def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
     tokenizer = open_checkpoint(parakeets[kind]).tokens.tokenizer
@@ -65,13 +65,13 @@ def test_a_piece_without_a_frame_has_no_words(parakeets, beam):
     assert (result.transcripts[0].text, result.words) == ("", [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_beam_that_finds_no_text_gives_way_to_greedy_search(parakeets):
     greedy = transcribe(parakeets["tdt"]).text
     assert transcribe(parakeets["tdt"], beam=4, length_reward=-30.0).text == greedy != ""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_nbest_list_is_sorted_and_distinct(parakeets):
     alternatives = transcribe(parakeets["tdt"], nbest=3, beam=8).alternatives
     assert len({alternative.text for alternative in alternatives}) == 3
@@ -86,7 +86,7 @@ def test_hotwords_and_a_text_are_preferred(parakeets, tmp_path):
     assert "zed" in transcribe(parakeets["tdt"], domain=tmp_path / "text", language_weight=3.0).text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_unsure_text_names_whisper(parakeets):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -111,7 +111,7 @@ def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recordin
     assert main(["transcribe", "--model=prompts", *options[2:], recording]) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_first_call_tells_each_stage_as_it_begins(
     parakeets, mock_hub, tmp_path, monkeypatch, recording, capsys
 ):
@@ -138,7 +138,7 @@ def test_the_first_call_tells_each_stage_as_it_begins(
     assert not re.search("|".join(stages), later.err)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_short_name_and_the_variable_choose_the_pinned_model(
     parakeets, mock_hub, monkeypatch, recording, capsys
 ):

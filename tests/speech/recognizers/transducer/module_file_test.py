@@ -138,7 +138,7 @@ def assert_finds_what_jax_does(recognizer, make_model, corpus, frame_seconds=0.0
     assert found.words[0].confidence > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_quantized", [False, True])
 def test_a_linen_module_decodes_as_it_was_trained(is_quantized, corpus, variables, tmp_path):
     model = gossamer.quantize(InLinen()) if is_quantized else InLinen()
@@ -150,7 +150,7 @@ def test_a_linen_module_decodes_as_it_was_trained(is_quantized, corpus, variable
     assert bits["params/layers_0/kernel"] == (4 if is_quantized else 32)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_quantized", [False, True])
 def test_an_nnx_module_decodes_without_dropout(is_quantized, corpus, nnx, tmp_path):
     model = gossamer.quantize(make_nnx(nnx, 0)) if is_quantized else make_nnx(nnx, 0)
@@ -187,7 +187,7 @@ def test_ours_with_other_code_or_a_traced_policy_is_a_users(kind, policy, corpus
     assert_finds_what_jax_does(recognizer, lambda: model.bind(variables), corpus, 0.04)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("runtime", ["auto", "jax"])
 def test_saved_language_models_give_a_density_ratio(runtime, path, corpus, variables, tmp_path):
     model = speech.LanguageModel(speech.LanguageModelConfig(1, 8, embedding_size=8), LABELS)

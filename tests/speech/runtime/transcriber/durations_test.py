@@ -81,7 +81,7 @@ def test_a_wide_beam_sums_all_paths(seed):
     assert short == pytest.approx(case.enumerate(), abs=1e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 def test_a_narrow_beam_is_that_of_jax_also_in_parts(seed):
     case = Case(seed, num_frames=14)
@@ -90,7 +90,7 @@ def test_a_narrow_beam_is_that_of_jax_also_in_parts(seed):
         check(case.on_host(parts=parts, beam=5, nbest=3), expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("limit", [2, None])
 def test_greedy_search_is_that_of_jax_also_in_parts(seed, limit):

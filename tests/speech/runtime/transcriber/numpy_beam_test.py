@@ -121,7 +121,7 @@ def check(found, expected):
     np.testing.assert_allclose([hypothesis.score for hypothesis in found], scores, atol=2e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(("width", "nbest"), [(2, 1), (5, 5)])
 def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
@@ -131,7 +131,7 @@ def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
     check(search.best(nbest), case.expected(beam=width, nbest=nbest))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("weights", [(0.6,), (0.8, -0.5)])
 def test_so_it_is_with_language_models(seed, weights):
@@ -141,7 +141,7 @@ def test_so_it_is_with_language_models(seed, weights):
     check(search.best(4), case.expected(weights, length_reward=0.3, beam=4, nbest=4))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_language_model_is_asked_where_it_matters():
     case = Case(2, num_frames=30, blank_bias=4.0)
     search = case.search(beam=4, nbest=4, models=case.fused((0.6,)))
@@ -189,7 +189,7 @@ def test_a_stream_keeps_only_the_frames_that_it_needs():
     assert parts.best() == whole.best()
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["greedy", "beam", "fusion"])
 def test_a_late_frame_costs_what_an_early_one_does(kind):
     # Each frame calls for the next label of 1, 2, 3, and the predictor objects to a repetition.
@@ -226,7 +226,7 @@ def test_a_stream_shows_what_it_holds():
     assert search.best()[0].labels
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("num_frames", [0, 1])
 def test_short_utterances(num_frames):
     case = Case(0, num_frames=num_frames)
@@ -249,7 +249,7 @@ def test_pruning_keeps_the_best_and_does_less():
     assert case.predictor.rows - before < before
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("blank_bias", [-2.0, 1.0])
 def test_greedy_search_is_that_of_jax(seed, blank_bias):

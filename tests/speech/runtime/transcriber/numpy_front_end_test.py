@@ -10,7 +10,7 @@ from gossamer.speech.runtime.transcriber.numpy_front_end import FeatureStream, F
 CLOSE = {"rtol": 1e-4, "atol": 2e-4}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seconds", [0.03, 0.05, 0.4, 1.013])
 @pytest.mark.parametrize("normalization", ["recording", "running"])
 def test_features_equal_those_in_jax(make_recognizer, noise, normalization, seconds):

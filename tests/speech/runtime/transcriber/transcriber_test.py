@@ -40,7 +40,7 @@ def check(found, expected):
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4, atol=1e-3)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 0.05, 0.9, 2.0])
 def test_greedy_search(read, noise, seconds):
     model, transcriber = read()
@@ -65,7 +65,7 @@ def test_beam_search_of_a_long_recording(read, noise):
         check(ours, theirs)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("lookahead", [0, 3])
 @pytest.mark.parametrize("seconds", [0.0, 0.04, 0.5, 1.713])
 def test_a_stream_gives_the_whole(read, noise, lookahead, seconds):

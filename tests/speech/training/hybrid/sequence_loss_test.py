@@ -51,7 +51,7 @@ def test_the_sum_is_that_of_all_paths(graph, scores, enumerate_paths):
     np.testing.assert_allclose(found, expected, rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_arcs_may_lead_from_state_to_state(graph, scores, walk):
     moves = walk(graph)
     np.fill_diagonal(moves, moves.diagonal() - 0.5)  # the loops
@@ -91,7 +91,7 @@ def test_the_gradient_is_expectation_less_alignment(graph, scores, enumerate_pat
     np.testing.assert_allclose(gradient, scale * expected / frames, atol=2e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_constant_of_a_frame_changes_nothing(graph, scores):
     targets = np.array([[0, 1, 1, 2, 0], [2, 2, 1, 1, 1]])
     shift = (
@@ -101,7 +101,7 @@ def test_a_constant_of_a_frame_changes_nothing(graph, scores):
     np.testing.assert_allclose(before, after, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_long_recordings_are_read_in_parts(graph):
     generator = np.random.default_rng(2)
     scores = generator.normal(size=(2, 2 * PART, TYING.num_pdfs)).astype(np.float32)
