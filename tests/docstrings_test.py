@@ -29,12 +29,15 @@ PACKAGES = "core", "speech", "vision", "language", "physics", "papers", "testing
 NAMES = {"gossamer": gossamer, "jax": jax, "jnp": jnp, "np": np, "optax": optax}
 # These examples take about ten seconds or more with empty caches, so they are in the third tier.
 LONG_RUNNING = {
+    "core.quantization.pretrained.distillation.distill",
+    "language.classification.classifier.predict",
     "language.explanation.prediction.explain",
     "language.explanation.sketched_scores.score_spans",
     "language.networks.Classifier",
     "language.translation.transformer.Transformer",
     "physics.excitons.calibration.fit_photocurrent",
     "physics.excitons.solver.solve_exciton",
+    "physics.excitons.spectra.absorption",
     "speech.decoding.word_decoder.WordDecoder",
     "speech.networks.language_model.LanguageModel",
     "speech.networks.transducer.Transducer",
@@ -80,7 +83,7 @@ def test_example_runs(text, request, tmp_path, monkeypatch):
     run_example(text, request)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.filterwarnings("ignore:.*the order remembers")  # advice that depends on the draw
 @pytest.mark.parametrize("text", SIMULATIONS)

@@ -59,6 +59,7 @@ def test_the_words_are_those_of_transcribe(model, options, files, tmp_path, caps
     assert "`test`, 1 recordings" in told
 
 
+@pytest.mark.release
 def test_whispers_normalizer_takes_the_split_too(files, tmp_path, capsys):
     data = "--data", write_manifest(tmp_path, files, {})
     _, told = evaluate(capsys, "prompts", *data, "--split", "dev", "--normalizer", "whisper")

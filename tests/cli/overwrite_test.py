@@ -72,6 +72,7 @@ def test_every_command_is_listed():
     assert writers | WITHOUT_OUTPUT_FILES == set(COMMANDS)
 
 
+@pytest.mark.sampled(0, 14)
 @pytest.mark.usefixtures("fake_espeak")
 @pytest.mark.parametrize("command", WRITERS | WITH_OWN_PLACE)
 def test_a_hand_written_file_stays(command, capsys):

@@ -37,7 +37,7 @@ def test_each_replica_starts_on_its_device_and_the_step_compiles_once():
     assert names["step"]._cache_size() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.checkout
 def test_without_gossip_the_log_names_the_hosts():
     names, arguments = start("tx = gossamer.dpsgd(", "# ")

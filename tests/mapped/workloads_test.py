@@ -35,7 +35,7 @@ def trace(name):
         return in_shard_map(program.function).trace(*stacked)
 
 
-@pytest.mark.sampled(0, 27)
+@pytest.mark.release
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_a_workload_is_traced(name):
     assert {x.shape[0] for x in jax.tree.leaves(trace(name).out_info)} == {NUM_DEVICES}

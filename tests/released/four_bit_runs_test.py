@@ -11,7 +11,7 @@ from . import four_bit_runs
 
 
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions")
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", four_bit_runs.COMMANDS)
 def test_a_run_resumes_with_its_stored_losses(name, unpack, request):
     if name == "speech":

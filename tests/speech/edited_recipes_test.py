@@ -178,7 +178,7 @@ def test_a_policy_for_any_model_is_traced_saved_and_transcribes(corpus, tmp_path
     assert np.isfinite(loaded.transcribe(f"{PROMPTS}/digits/1.flac").alternatives[0].score)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_saved_language_model_opens_everywhere(corpus, tmp_path):
     config, labels = speech.LanguageModelConfig(2, 8, embedding_size=8), INPUTS[2]
     in_float, path = speech.LanguageModel(config, len(corpus.vocabulary)), tmp_path / "letters"

@@ -104,7 +104,7 @@ def test_every_product_of_the_search_is_of_codes():
     assert len(bits) == 17
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_language_model_in_float_is_found():
     with pytest.raises(ValueError, match=r"layer_1/kernel \(float\)"):
         audit_search(None)

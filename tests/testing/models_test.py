@@ -90,7 +90,7 @@ def test_linen_may_have_boxes_and_convolutions(key):
     assert list(check(apply, model, model.init(key, X))) == ["params/kernel"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_module_in_training_mode_with_an_adapter_passes():
     rngs = nnx.Rngs(0)
     layer = nnx.LoRALinear(32, 32, lora_rank=4, rngs=rngs)

@@ -56,7 +56,7 @@ def options():
     return {"mesh": gossamer.make_mesh((2,), ("data",)), "batch": "rows"}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("precision", PRECISIONS)
 def test_assert_same_training_fails_a_wrong_optimizer(precision, fault, options):

@@ -9,7 +9,7 @@ import pytest
 
 from .sampling import shuffle_key
 
-NUM_SHARES = 40  # A share then takes about ten minutes on two cores; see BUILD.md.
+NUM_SHARES = 64  # A share then takes about ten minutes on two slow cores; see BUILD.md.
 
 
 def pytest_addoption(parser):

@@ -26,7 +26,7 @@ def model(short_resnet):
     return images, experiment.averaged(replace(CONFIG, statistics_images=20), images, state)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_first_layer_has_the_moments_of_all_images(model):
     images, found = model
     batches = experiment.training_batches(CONFIG, images)

@@ -202,6 +202,7 @@ def test_a_run_scores_its_held_out_images_from_anywhere(rules, home, tmp_path, m
     assert evaluate(f"{run} --data {moved}")[:2] == (0, first.out)
 
 
+@pytest.mark.release
 def test_a_model_names_nothing_private_and_a_copy_scores_its_own(
     home, tmp_path, monkeypatch, capsys
 ):

@@ -129,7 +129,7 @@ def draw_small():
     return network, variables, images
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_network_that_is_created_with_a_policy_quantizes_its_weights():
     in_float, variables, images = draw_small()
     policy = gossamer.Policy(weights=((".*kernel", max_abs(2)),))

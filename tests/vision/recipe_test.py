@@ -84,7 +84,7 @@ def test_schedules(name, expected):
     assert float(without(0)) == pytest.approx(0.4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_update_is_momentum_with_decay_of_kernels_alone():
     options = OptimizerConfig(
         steps=10, learning_rate=0.5, schedule="constant", warmup=0.0, weight_decay=0.1, average=0.5

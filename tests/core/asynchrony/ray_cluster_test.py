@@ -73,7 +73,7 @@ usage_lib.get_cluster_config_to_report(os.path.expanduser("~/ray_bootstrap_confi
 """
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_a_temporary_cluster_keeps_to_itself(tmp_path):
     home, log = tmp_path / "home", tmp_path / "requests.log"
     home.mkdir()

@@ -134,7 +134,7 @@ def test_synchronous_trace_is_dpsgd(order):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", ["pairwise", "fixed ring", "randomized ring", "d-psgd"])
 def test_mixing_conserves_the_sum_of_weights(scheme, float64):
     paces = stragglers.equal(4, variation=0.2)
@@ -159,7 +159,7 @@ def test_gradients_depend_on_learner_and_step_but_not_on_the_order():
         np.testing.assert_allclose(state.params[i], -total, rtol=1e-5, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_that_agree_stay_exactly_and_dtypes_are_kept():
     trace = failing_trace("fixed ring")
     for dtype in (jnp.float32, jnp.bfloat16):

@@ -169,7 +169,7 @@ def test_an_indefinite_hessian_is_made_definite(float64):
     np.testing.assert_allclose(found.vectors, 1 / (diagonal + found.damping)[None], rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_diverges_says_so(regression):
     arguments = (regression.loss, regression.params, regression.train, regression.queries)
     with pytest.raises(FloatingPointError, match=r"LiSSA.* diverged"):

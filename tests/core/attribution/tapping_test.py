@@ -136,6 +136,7 @@ def test_gauss_newton_is_exact_where_it_is_a_kronecker_product(float64):
     np.testing.assert_allclose(found, gradients @ np.linalg.solve(matrix, gradients.T), atol=1e-10)
 
 
+@pytest.mark.release
 def test_other_uses_of_a_kernel_count_in_its_eigenvalues(float64):
     def loss(w, x):
         return jnp.sin(x @ w) + w @ w / 2

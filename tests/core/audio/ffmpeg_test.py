@@ -94,7 +94,7 @@ def test_a_playlist_opens_no_file_and_no_address(tmp_path, monkeypatch, name):
             listener.accept()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_ffmpeg
 @pytest.mark.parametrize("name", ["late.mp4", "late.mkv", "late.ts"])
 def test_times_are_those_of_the_video(tmp_path, name):
@@ -185,7 +185,7 @@ def test_the_default_audio_stream_is_read_or_the_one_asked_for(tmp_path):
             audio.read(file, 8000, audio_stream=3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_ffmpeg
 @pytest.mark.parametrize(
     "output", ["-ar 44100 a.m4a", "-ar 16000 a.3gp", "-ar 48000 a.webm", "-ar 16000 a.webm"]
@@ -197,7 +197,7 @@ def test_lengths_are_those_on_which_runs_were_trained(tmp_path, output):
     assert len(audio.read(ffmpeg(tmp_path, f"-i tone.wav -c:a {codec} {output}"), 8000)) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_ffmpeg
 @pytest.mark.parametrize(
     "output", ["a.webm", "-live 1 a.webm", "-movflags faststart a.m4a", "-ar 44100 a.flv"]

@@ -75,7 +75,7 @@ def test_battery(family, n, engine):
             assert leaf.sharding.is_equivalent_to(learners.learner_sharding(n), leaf.ndim)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("family", "inner", "order"),
     [

@@ -46,7 +46,7 @@ def train(optimizer, engine, num_steps=7):
     return jax.device_get(state.params), targets
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("size", "engine"), [(1, "vmap"), (2, "vmap"), (2, "shard_map"), (4, "shard_map")]
 )
@@ -68,7 +68,7 @@ def test_follows_the_dense_matrices(family, size, order, engine):
         np.testing.assert_allclose(found[name].reshape(N, -1), x, rtol=1e-6, atol=1e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", [*ENGINES, "pmap"])
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):

@@ -151,7 +151,7 @@ def exchange(transform, spoilt, engine="vmap"):
     return params
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", EXCHANGES)
 def test_a_bad_batch_counts_as_a_gradient_of_zero(name):
     found = exchange(EXCHANGES[name], np.nan)

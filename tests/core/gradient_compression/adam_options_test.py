@@ -79,7 +79,7 @@ def by_factored_moments(arrivals, b2, eps, eps_root, rate):
         yield direction / max(1, np.sqrt(np.mean(direction**2)))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "options"),
     [

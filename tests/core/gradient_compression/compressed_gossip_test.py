@@ -53,7 +53,7 @@ def test_without_compression_it_is_gossip(graph, engine):
     chex.assert_trees_all_close(found, expected, rtol=1e-7, atol=1e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", CODES)
 def test_learners_agree_on_the_mean(name):
     code, rate = CODES[name]

@@ -46,6 +46,7 @@ def test_gtop_k_hears_the_last_replica(num_replicas):
     assert means.tolist() == [[[0, 16 / num_replicas]]] * num_replicas
 
 
+@pytest.mark.release
 def test_random_k_draws_apart_for_each_array_and_keeps_the_rest():
     gradients = [np.ones((1, 1, 60), np.float32)] * 2
     (first, second), state = compress(error_feedback(random_k(), 2.6), gradients)

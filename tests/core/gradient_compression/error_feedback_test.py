@@ -90,7 +90,7 @@ def test_nothing_is_lost_without_a_filter(name):
     np.testing.assert_allclose(sent + left, due, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("beta", [1.0, 0.3])
 def test_follows_the_equations_of_scalecom(beta):
     rate, n = 5, 3
@@ -184,7 +184,7 @@ def test_a_model_of_small_arrays_alone_is_compressed():
     assert resolve_rates([np.ones(5), np.ones(999)], 10) == [10, 10]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_first_steps_are_dense():
     transform = sparsification.scalecom(6.0, 0.1, warmup_steps=2)
     never = sparsification.scalecom(6.0, 0.1)

@@ -50,7 +50,7 @@ def test_finds_a_matrix_of_low_rank_exactly():
     np.testing.assert_allclose(found.rest[0], 0.0, atol=5e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_double_precision_stays_where_it_is(float64):
     for dtype in (jnp.float32, jnp.float64):
         x = jnp.ones((N, 20, 30), dtype)
@@ -84,7 +84,7 @@ def test_rank_reaches_the_rate(shape, rate, rank):
     assert choose_rank(shape, rate) == rank
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_orthonormal_columns_span_those_given(key):
     x = jax.random.normal(key, (40, 6)) * 10.0 ** jnp.arange(-3, 3)[None]
     x = x.at[:, 5].set(x[:, 4] + 1e-4 * x[:, 5])  # almost dependent

@@ -115,7 +115,7 @@ def test_without_a_model_annotations_and_names_decide():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_on_nodes_each_layer_moves_as_a_matrix_of_its_own_and_the_report_says_so(monkeypatch):
     monkeypatch.setattr(whole_matrices, "_ROUND_ELEMENTS", 1)  # so that the layers take turns
     draw, mesh = np.random.default_rng(0).normal, programs.make_mesh(2, 2)
@@ -179,7 +179,7 @@ def update_without_a_trace(optimizer, params):
     return jax.jit(update)()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_a_trace_diloco_reads_annotations_or_logs_its_guess(caplog):
     draw = np.random.default_rng(0).normal
     plain = {name: draw(size=shape).astype("f4") for name, (shape, _, _) in ANNOTATED.items()}

@@ -18,7 +18,7 @@ def by_svd(matrices):
     return left * values[..., None, :] @ right
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("columns", [64, 256])
 @pytest.mark.parametrize("platform", newton_schulz.FASTEST)
 def test_each_arithmetic_is_as_accurate_as_its_dtype_allows(platform, columns):

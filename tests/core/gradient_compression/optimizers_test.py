@@ -67,7 +67,7 @@ def test_sgd_moves_at_once_as_far_as_a_momentum_would_in_the_end():
     assert_close(found, updates_of(optax.chain(link, optax.sgd(0.4))), ("kernel", "vector"))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("options", [{"rate": 1}, {"dense": True}, {"axis_name": None}])
 def test_without_compression_they_are_those_of_optax(options):
     mean = gossip.all_reduce(options.get("axis_name", "learner"))
@@ -88,7 +88,7 @@ def test_devices_agree_with_each_other_and_with_the_simulation(engine):
     assert_close(found, updates_of(optimizer))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_half_precision_and_gradients_of_zero_or_nan_give_finite_updates():
     gradients = optax.tree.cast(GRADIENTS, jnp.bfloat16)
     gradients = {name: x.copy() for name, x in jax.device_get(gradients).items()}

@@ -23,6 +23,7 @@ def first_step(optimizer, gradient):
     return jax.tree.map(lambda x: np.asarray(x)[0], results)
 
 
+@pytest.mark.release
 def test_the_seed_of_random_k_decides_what_is_sent():
     def list_sent(seed):
         update, _ = first_step(error_feedback(random_k(seed), 8), np.ones(64))

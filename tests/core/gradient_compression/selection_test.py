@@ -18,7 +18,7 @@ def chunks(size, chunk):
     return found + [np.arange(chunk * whole, size)] * (size > chunk * whole)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize(
     ("size", "chunk"),
     [

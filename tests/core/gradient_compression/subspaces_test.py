@@ -82,7 +82,7 @@ def test_at_a_rate_of_one_it_is_adamw():
     chex.assert_trees_all_close(found[0], expected, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_with_different_targets_find_their_mean_at_full_rank():
     targets, steps = 0.1 * draw(4, 64, 64), 400
     optimizer = gossamer.low_rank_adamw(optax.linear_schedule(0.01, 0, steps), rate=50)

@@ -54,7 +54,7 @@ def test_a_norm_rules_muon_out_only_at_the_end_of_a_name():
     assert is_ruled_out == [True, True, False, False, False]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_muon_follows_optax_with_another_momentum_and_scale():
     options = {"mu_dtype": None, "matrix_axes": muon.hidden_matrix_axes}
     ours = muon.scale_by_muon_or_adam(optax.identity(), momentum=0.6, scale=2.5, **options)

@@ -68,7 +68,7 @@ DERIVATIVES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize("name", DERIVATIVES)
 def test_the_rule_holds_in_higher_derivatives_of_a_scan(name):
     found = jax.jit(DERIVATIVES[name](define_rounding(lasting_jvp)))(WEIGHTS, X)

@@ -19,7 +19,7 @@ TREE = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_shapes_and_dtypes_are_those_of_the_tree(key):
     found = normal_like(key, TREE)
     assert jax.tree.map(jnp.shape, found) == jax.tree.map(jnp.shape, TREE)

@@ -156,7 +156,7 @@ def check(name, transform, mesh):
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.sampled(1, 4)
+@pytest.mark.sampled(1, 3)
 def test_jit_keeps_the_batch_sharded_on_automatic_axes(name):
     check(name, lambda function: function, gossamer.make_mesh((4,), ("data",)))
 
@@ -178,7 +178,7 @@ def map_over_nodes(mesh, **options):
 
 @pytest.mark.parametrize("devices_per_node", [1, 2])
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 2)
 def test_shard_map_calls_the_kernel_if_it_leaves_nothing_to_xla(name, devices_per_node):
     mesh = gossamer.make_mesh((2, devices_per_node), ("data", "inner"))
     is_expected = devices_per_node == 1 and "shard_map" not in prepare(name)[0].left_to_xla

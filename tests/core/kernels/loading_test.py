@@ -63,7 +63,7 @@ def run(folder, code, *words, warning="a native kernel cannot be used"):
     return done
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("file", ["_plain.so", "calls.h"])
 def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     (copy / file).write_text("changed")

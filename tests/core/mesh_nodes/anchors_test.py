@@ -71,7 +71,7 @@ def assert_close(found, expected):
     np.testing.assert_allclose(found, expected, atol=1e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_early_means_change_no_step_of_the_training(local_batch):
     saved, means = train(lean(), local_batch=local_batch)

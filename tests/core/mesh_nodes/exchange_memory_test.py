@@ -61,7 +61,8 @@ COPIES = {
 
 
 @pytest.mark.usefixtures("optimized_code")
-@pytest.mark.parametrize("name", in_tiers(COMPRESSORS, "low_rank_adamw"))
+@pytest.mark.release
+@pytest.mark.parametrize("name", COMPRESSORS)
 def test_compressors_take_at_most_half_more_than_dense_training(name):
     assert device_bytes(name) <= 1.5 * device_bytes(None)
 

@@ -240,7 +240,7 @@ LIBRARY_CALLS = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", LIBRARY_CALLS)
 @pytest.mark.parametrize("local_batch", [False, True])
 def test_calls_of_libraries_stay_in_their_node(name, local_batch, monkeypatch):
@@ -270,7 +270,7 @@ SAMPLERS = {  # with a rejection loop
 }
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", SAMPLERS)
 def test_a_draw_for_each_example_sends_nothing(name):
     def loss(weights, rows):

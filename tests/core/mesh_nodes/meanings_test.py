@@ -51,6 +51,7 @@ def test_the_first_row_is_a_nodes_own_or_the_step_is_told():
     take_step(lambda w, batch: squares(w, batch[0]) + squares(w, batch[1]), batch)
 
 
+@pytest.mark.release
 def test_a_step_that_saves_little_is_told_of_the_option():
     def in_chunks(weights, rows):
         chunks = (rows @ weights).reshape(4, -1, WIDTH)

@@ -167,7 +167,7 @@ def test_average_does_not_take_a_programs_weights_for_learners():
         gossamer.average(square)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_with_local_metrics_nothing_is_sent_between_exchanges(kind):
     mesh, rows = make_mesh(2, 1, kind=kind), np.float32([[1, 0], [3, 2], [0, 0], [0, 8]])

@@ -95,7 +95,7 @@ def test_learners_together_take_the_step_of_one_device(engine):
 
 
 @pytest.mark.parametrize("case", CASES, ids="-".join)
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 def test_the_bytes_are_those_of_the_float_model(case):
     sent, in_float = programs.compare_bytes(*case, make_mesh())
     assert 0 < sent <= in_float

@@ -130,7 +130,7 @@ def test_a_result_that_the_program_drops_is_not_listed():
     assert not training.traffic().misses
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_machines_of_several_nodes_get_a_notice_and_a_count_of_their_own(monkeypatch):
     for module in "meshes", "report":
         name = f"gossamer.core.mesh_nodes.{module}.number_machines"

@@ -56,7 +56,7 @@ def test_a_frozen_array_is_shared(method, mask):
     assert not [x for x in paths.flatten(opt_state) if "base" in x and state.is_per_node(x)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_beside_a_frozen_array_the_weights_follow_each_exchange():
     optimizer = MASKS["around"](METHODS["local_steps"][0])
     params, opt_state, _ = Training(optimizer, mean_every=None).run()[-1]

@@ -109,7 +109,7 @@ STEPS = {
 }
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", STEPS)
 def test_matrices_are_found_in_any_step(name, caplog):
     assert list_matrices(*build(**{"loss": loss, "params": PARAMS} | STEPS[name])) == MATRICES

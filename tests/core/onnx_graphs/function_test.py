@@ -45,7 +45,7 @@ def test_one_graph_serves_every_batch_size_and_length(tmp_path):
     np.testing.assert_array_equal(apply(params, *batch.values()), apply(params, batch))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_minilm_as_the_hub_has_it(needs_hub):
     with needs_hub():
         path = hub.download("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx")
@@ -141,7 +141,7 @@ def test_tokens_beyond_the_table_are_refused_by_name(tmp_path):
     assert np.isnan(jax.jit(apply)(params, batch)).any((1, 2)).tolist() == [False, True]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_lookup_allows_every_transformation(tmp_path):
     b = Builder()
     b.Gather(b.weight("table", 5, 2), "ids", name="y")

@@ -26,6 +26,7 @@ MASKINGS = {
 }
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("masking", MASKINGS)
 def test_rows_without_weights_give_what_onnx_runtime_gives(masking, tmp_path):
     b = Builder()

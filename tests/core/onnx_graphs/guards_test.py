@@ -97,6 +97,7 @@ def test_a_graph_that_may_need_all_bits_runs_with_a_warning(build, tmp_path):
     np.testing.assert_allclose(found, [expected, expected], rtol=1e-6)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("operator", ["Gather", "GatherElements", "GatherND"])
 def test_a_computed_index_is_checked_in_the_branch_that_is_taken(operator, tmp_path):
     def build(b):

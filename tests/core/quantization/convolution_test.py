@@ -116,7 +116,7 @@ def test_learners_have_kernels_of_their_own():
     np.testing.assert_array_equal(found[0], -found[1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["plain", "depthwise", "two groups"])
 def test_audit_counts_every_product(name):
     x, kernel, options = draw(name, lambda shape: np.ones(shape, np.float32))

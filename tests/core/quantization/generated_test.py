@@ -22,7 +22,7 @@ MOST_TRIALS = 300  # models, within which a planted fault must show
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.sampled(0, 7)
+@pytest.mark.sampled(0, 6)
 @pytest.mark.parametrize("seed", range(NUM_FIXED))
 def test_a_generated_model_keeps_the_laws(seed, tmp_path):
     with contextlib.suppress(laws.RefusedError):

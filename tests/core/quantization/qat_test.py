@@ -296,7 +296,7 @@ def test_weights_side_by_side_have_clips_of_their_own(names):
     assert clips["a/input"]["clip"] == jnp.abs(x).max()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_batch_that_is_not_finite_gives_no_such_clips():
     network = quantize(dense, Policy((("w", W8),), ((".*", pact_plus(4)),)))
     params, x = {"w": draw(6, 4)}, draw(9, 6).at[2, 3].set(jnp.nan)

@@ -161,7 +161,7 @@ def test_steps_too_small_for_bfloat16_add_up():
     assert gossamer.pack_model(tx, state).params["kernel"].dtype == jnp.bfloat16
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("spec", [jax.P("model", None), jax.P(None, "model")])
 def test_weights_keep_their_explicit_sharding_and_may_be_python_numbers(spec):
     scaled = lambda params, x: x @ params["kernel"] * params["gain"]  # noqa: E731

@@ -288,7 +288,7 @@ def test_calculates_in_float32(name):
     np.testing.assert_array_equal(found.scale, expected.scale)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 3)
 @pytest.mark.parametrize("bits", range(2, 9))
 def test_largest_code_is_reached(bits):
     one_sided = jnp.asarray([[-1.0, -0.5, 0.0]])

@@ -213,6 +213,7 @@ class Block(nn.Module):
         return jnp.tanh(nn.Dense(64, use_bias=False)(x)), None
 
 
+@pytest.mark.release
 def test_linens_scan_equals_a_loop():
     stack = nn.scan(Block, variable_axes={"params": 0}, split_rngs={"params": True}, length=2)
     model, variables = gossamer.quantize(stack()), {"params": {"Dense_0": {"kernel": WEIGHTS}}}

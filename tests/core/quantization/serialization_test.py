@@ -61,7 +61,7 @@ def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, input
     assert_same(export.deserialize(data).call(small.params, draw_tokens(3)), small, draw_tokens(3))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_packed_embedding_is_exported_for_any_batch_and_length():
     model, tokens = quantize(nn.Embed(128, 32)), draw_tokens(3)
     packed = pack_model(model, jax.jit(model.init)(jax.random.key(0), tokens))

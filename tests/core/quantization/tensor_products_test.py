@@ -215,7 +215,7 @@ def test_eager_compiled_and_mapped_products_have_the_same_bits():
         np.testing.assert_array_equal(jax.jit(matmul)(*own), mapped[learner])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradients_map_over_learners():
     x = tensor(((3, 5, 12), (3,)), levels=7, dyadic=True)
     w = tensor(((3, 12, 4), (3, 3, 4)), seed=1, levels=7, dyadic=True)
@@ -239,7 +239,7 @@ def test_compiles_once():
     assert len(traces) == 1
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("shape", [(5, 12), (2, 3, 12)])
 def test_bfloat16_weights_round_both_factors_and_sum_in_float32(shape, key):
     x = jax.random.normal(key, shape)

@@ -75,7 +75,7 @@ def test_every_exchange_makes_replicas_agree_after_a_plain_init(name, fresh_log)
     assert "MultiSteps" not in fresh_log.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_skip_after_a_mean_of_the_gradients_is_accepted():
     mean = optax.stateless(lambda gradients, _: jax.lax.pmean(gradients, "learner"))
     gossip = gossamer.dpsgd(SGD, RING)
@@ -111,7 +111,7 @@ def test_a_skip_behind_a_guard_is_accepted():
     assert_same_weights(found, train(plain, overflows=ONE_NAN))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_skip_inside_local_steps_is_accepted_quietly_across_nodes():
     options = dataclasses.replace(OPTIONS, local=parts.accumulated, period=4)
     chosen = program(exchange=parts.local_steps, options=options, engine="across_nodes")

@@ -52,7 +52,7 @@ def test_learners_begin_at_loaded_weights(name, engine):
     np.testing.assert_array_equal(found, expected)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_nodes_begin_at_loaded_weights(name):
     mesh = make_mesh(N, 2)

@@ -57,7 +57,7 @@ def train(gradients, average, *, momentum, overlap=False, dtype=jnp.float32, eng
     return jax.device_get(run(gossamer.replicate((weights, state), LEARNERS), gradients))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("overlap", "in_pieces", "engine"),
     [(True, False, "vmap"), (False, True, "shard_map")],
@@ -86,7 +86,7 @@ def test_what_four_bits_round_off_stays_in_the_weights():
         assert np.abs((found.reshape(LEARNERS, -1) - expected).mean(axis=0)).max() < 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_signs_leave_out_does_not_add_up():
     def find_error(num_steps):
         gradients = draw_gradients(num_steps)
@@ -111,7 +111,7 @@ def test_no_progress_is_lost_but_a_bad_batch(compression, overlap):
         np.testing.assert_allclose(own.mean(axis=0), expected, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_rounding_of_half_precision_is_no_progress():
     gradients = draw_gradients(40)
     for gradient in gradients:

@@ -58,7 +58,7 @@ def test_a_protected_state_is_not_logged(name, fresh_log):
     assert not fresh_log.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_train_step_protects_the_state(fresh_log):
     tx = optax.MultiSteps(optax.chain(ADAM, MIX), 2, should_skip_update_fn=optax.skip_not_finite)
     step = gossamer.train_step(

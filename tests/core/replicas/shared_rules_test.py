@@ -65,12 +65,14 @@ def assert_bad_gradients_count_as_zero(optimizer, **extra_args):
     return found
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("name", LINKS)
 def test_a_link_takes_a_bad_gradient_for_zero_on_any_axis(name):
     updates = assert_bad_gradients_count_as_zero(LINKS[name](axis_name="workers"))
     assert updates[1, 1].any()  # It comes from the first replica.
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", WRAPPERS)
 def test_a_wrapper_protects_its_inner_optimizer_and_passes_it_extra_arguments(name):
     inner = optax.chain(optax.trace(0.5), scale_by_argument())

@@ -118,7 +118,7 @@ def test_stacks_train_as_single_arrays_do(platform):
         np.testing.assert_allclose(found, expected, atol=1e-6)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["cpu", "gpu"])
 def test_the_first_step_keeps_the_floats_of_rounded_weights_and_takes_other_ones(name, platform):
     platform(name)

@@ -64,7 +64,7 @@ def test_an_exchange_without_learners_is_refused(name):
         jax.jit(LINKS[name].update)(params, LINKS[name].init(params), params)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("name", AVERAGES)
 def test_nothing_of_optax_follows_an_average_of_weights(name):
     for last in (optax.sgd(0.1), optax.clip_by_global_norm(1.0), optax.add_decayed_weights(0.1)):

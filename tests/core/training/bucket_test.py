@@ -10,14 +10,13 @@ import pytest
 from . import loopback_bucket
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "cases",
     [
-        pytest.param("not table_of_faults and not outage", marks=pytest.mark.slow, id="cases"),
-        pytest.param("table_of_faults and one_process", marks=pytest.mark.release, id="faults"),
-        pytest.param(
-            "two_processes or outage", marks=[pytest.mark.release, pytest.mark.on_demand], id="long"
-        ),
+        pytest.param("not table_of_faults and not outage", id="cases"),
+        pytest.param("table_of_faults and one_process", id="faults"),
+        pytest.param("two_processes or outage", marks=pytest.mark.on_demand, id="long"),
     ],
 )
 def test_in_a_bucket(cases, tmp_path):

@@ -93,6 +93,7 @@ def copying_after_each_change(folder, copies):
         yield made
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_ours", [True, False])
 def test_a_kill_at_any_moment_of_saving_a_step_again_keeps_that_step(tmp_path, is_ours):
     run = tmp_path / "run"
@@ -135,6 +136,7 @@ class Crash(BaseException):
     """Stands for a kill: `fit` saves nothing after it."""
 
 
+@pytest.mark.release
 def test_fit_keeps_one_best_state_through_crashes(tmp_path):
     options = {"num_steps": 6, "checkpoint_every": 3, "log_every": 3, "validate_every": 1}
     options |= {"validate": lambda x: {"score": x}, "best_metric": "score", "best_mode": "max"}

@@ -68,7 +68,7 @@ def test_an_nnx_model_with_a_list_of_layers_resumes(tmp_path, nnx):
     np.testing.assert_array_equal(train(*restored), train(*state))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_equinox_model_resumes(tmp_path):
     template, model = (eqx.nn.MLP(4, 4, 8, 1, key=jax.random.key(seed)) for seed in (0, 1))
     restored = resume(tmp_path, template, model)

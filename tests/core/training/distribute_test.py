@@ -38,7 +38,7 @@ def test_one_step_of_each_algorithm(options, expected):
     np.testing.assert_allclose(found, expected, rtol=1e-6, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("of", ["gradients", "updates"])
 def test_a_linear_rule_does_not_care_what_is_compressed(of):
     gradients = jax.random.normal(jax.random.key(0), (3, 40, 64))

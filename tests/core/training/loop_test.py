@@ -253,7 +253,7 @@ def test_too_many_bad_steps_stop_with_a_report(key, tmp_path):
     np.testing.assert_allclose([row["finite"] for row in rows], [0.75, 0.5])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("mode", "best_step"), [("min", 4), ("max", 8)])
 def test_best_state_is_kept(mode, best_step, key, tmp_path):
     scores = {2: 3.0, 4: 1.0, 6: 1.0, 8: 5.0, 10: float("nan"), 12: 2.0}

@@ -88,7 +88,7 @@ def test_the_best_model_is_given(tmp_path):
     assert abs(float(trained.model.params["x"]) - 4.7) == min(distances) < distances[-1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_first_loss_comes_first(tmp_path):
     config = Config(steps=3)
 

@@ -375,7 +375,7 @@ def test_the_first_state_can_be_donated():
     assert (state.step, state.params) == (1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("agrees", [False, True])
 def test_learners_stay_equal_after_an_overflow_if_none_undoes_its_step_alone(agrees, key):
     optimizer = optax.chain(sparsification.scalecom(4, dense=False), optax.sgd(0.1))

@@ -67,6 +67,7 @@ MATRICES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", MATRICES)
 def test_algorithms_3_and_4(scheme):
     assert_close(train(workers.make_optimizer(scheme, SGD, L)), equation_2(MATRICES[scheme]))

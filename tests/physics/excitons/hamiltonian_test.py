@@ -31,7 +31,7 @@ def test_hydrogen_linear_stark_effect(float64):
     assert shift == pytest.approx(hydrogen.STARK_DIPOLE_N2, rel=1e-6)
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.release
 @pytest.mark.parametrize("rotation", [0.3, 0.4, 0.45])
 def test_bound_states_do_not_turn(float64, rotation):
     still = levels(hamiltonian.build(0.84, 0.0, REAL), 0, 2)

@@ -85,7 +85,7 @@ def test_the_basis_without_attraction(float64):
     np.testing.assert_allclose(found, expected, rtol=0.02, atol=0.01 * float(free_step(free)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_cold_and_hot():
     phonons = Phonons(residual=2.0, acoustic=0.02, optical=10.0, optical_energy=30.0)
     np.testing.assert_allclose(thermal_broadening(0.0, phonons), 2.0)

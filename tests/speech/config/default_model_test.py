@@ -62,6 +62,7 @@ def test_without_parakeet_the_work_stops_and_english_is_named(capsys):
         speech.load()
 
 
+@pytest.mark.release
 def test_the_default_announces_its_download(parakeets, mock_hub, capsys):
     name = hub_names.SHORT_NAMES["parakeet"]
     files = {path.name: path.read_bytes() for path in parakeets["tdt"].iterdir()}

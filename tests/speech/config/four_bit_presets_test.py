@@ -22,7 +22,7 @@ CONFIG = CONFIGS["2108.12074-bac"].config
 MODEL = with_policy(Transducer(CONFIG.model, 46), CONFIG.quantize)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_shares_of_weights_are_those_of_section_3_2():
     inputs = np.zeros((1, 4, 340), "f"), np.zeros((1, 4), "f"), np.ones((1, 2), int)
     params = jax.eval_shape(MODEL.copy(policy=None).init, jax.random.key(0), *inputs)["params"]

@@ -63,7 +63,7 @@ def test_a_shared_model_knows_its_list_saved_again_as_utf_8(home, encoding, word
     assert not training_data.is_same_list(hidden, str(home))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_export_of_an_earlier_run_holds_no_path(home, tmp_path):
     run = shutil.copytree(hybrid_folder.PRETRAINED, home / "run")
     model = hybrid.read_run(run)

@@ -107,7 +107,7 @@ def test_always_blank_emits_nothing():
     np.testing.assert_array_equal(found.scores[:, 0], 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_logits_that_are_no_numbers_end_with_empty_lists():
     model = random_model(2)._replace(bias=np.full(VOCABULARY, np.nan, np.float32))
     encoded, paddings = random_frames(2, (11, 6, 1, 0))

@@ -100,6 +100,7 @@ def test_a_blank_outside_the_vocabulary_is_an_error(search, blank_id):
         decode(search, blank_id=blank_id)
 
 
+@pytest.mark.release
 def test_a_language_model_without_a_blank_is_told_how_to_add_one():
     without, with_blank = unigram(0, 0, 0, 0), unigram(0, 0, 0, 0, -np.inf)
     with pytest.raises(ValueError, match=r"jnp.insert\(logits, 4, -jnp.inf"):

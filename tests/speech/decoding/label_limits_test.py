@@ -44,7 +44,7 @@ def test_a_frame_may_have_a_whole_word(search, confidence):
     assert read(jax.jit(functools.partial(decode, search, confidence=confidence))(FRAMES)) == TEXT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_given_limit_for_each_frame_holds(search):
     limited = functools.partial(decode, search, max_symbols_per_frame=4)
     assert read(jax.jit(limited)(FRAMES)) != TEXT
@@ -82,7 +82,7 @@ def test_search_can_be_exported(search):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("platforms", ["cpu", "cuda", "tpu", "cpu,cuda"])
 def test_search_is_lowered_without_a_callback(search, platforms):
     traced = jax.jit(functools.partial(decode, search)).trace(FRAMES)

@@ -64,7 +64,7 @@ def test_several_masks_stay_below_the_sum_of_their_bounds(key, features, padding
     assert (masked <= 4 * np.minimum(20, LENGTHS // 10)).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unmasked_entries_and_padding_are_untouched(key, features, paddings):
     masked = np.asarray(spec_augment(key, features, paddings))
     np.testing.assert_array_equal(masked[masked != 0], np.asarray(features)[masked != 0])
@@ -149,7 +149,7 @@ def test_sequence_noise_comes_with_its_probability_from_all_others_alike(key):
     assert abs(partners[noisy_rows].mean() - (rows + 1) / 2) < 5 * spread
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("options", [{"weight": 0.0}, {"probability": 0.0}])
 def test_no_sequence_noise_is_the_identity(key, features, paddings, options):
     noisy = sequence_noise(key, features, paddings, **{"probability": 1.0} | options)

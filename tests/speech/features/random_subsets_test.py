@@ -11,7 +11,7 @@ import pytest
 from gossamer.speech.features.random_subsets import draw_subset, draw_uniform
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sizes_and_candidates(key):
     candidates = np.random.default_rng(0).random((6, 20)) < 0.6
     counts = jnp.asarray([0, 1, 3, 5, 100, -1])

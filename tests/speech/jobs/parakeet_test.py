@@ -132,7 +132,7 @@ def test_plain_texts_are_styled_and_a_transducer_without_durations_trains(
     assert losses[-1] < losses[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_frozen_blocks_are_those_of_the_whole_encoder_in_any_process(parakeets, tmp_path):
     checkpoint, sound = open_checkpoint(parakeets["tdt"]), miniatures.waveform()[:20_000]
     quantized_weights.save(checkpoint, 4, tmp_path / "packed")

@@ -58,7 +58,7 @@ def test_a_logit_depends_on_the_prefix_alone():
     assert not np.allclose(changed[:, 4:], expected[:, 4:])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dropout_is_drawn_in_training_only():
     model, variables = build()
     train = jax.jit(functools.partial(model.apply, deterministic=False))

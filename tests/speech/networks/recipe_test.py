@@ -46,7 +46,7 @@ def trained():
     return model, jax.jit(model.from_float)(draw(DBLSTM, *BATCH[:2]), *BATCH[:2])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["int4_bac", "int4_bac_float_first", "int4_pact", "int4_paper"])
 def test_the_papers_transducer_takes_each_policy_by_name_or_as_an_object(name):
     paper = speech.Transducer(speech.TransducerConfig.preset("2108.12074"), 46)

@@ -63,7 +63,7 @@ def test_the_command_names_the_sides_in_subtitles(call, tmp_path, capsys):
     assert "<v Channel 1>please enter" in printed
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("gains", "channel"), [((1, 1), 1), ((1, -1), 1), ((0.8, 1), 1), ((0.1, 1), 2), ((0, 1), 2)]
 )

@@ -140,7 +140,7 @@ def test_trainable_refuses_the_codes_of_a_recognizer():
         gossamer.trainable(recognizer.pretrained("english-transducer").params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_file_of_pack_model_is_told_what_it_lacks(floats, inputs, tmp_path):
     model, variables = floats
     tx = gossamer.straight_through(optax.sgd(0.1), model.apply, *inputs)

@@ -67,7 +67,7 @@ def check(found, expected):
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4, atol=1e-3)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("quantize", POLICIES)
 def test_a_file_that_only_names_its_policy_runs_like_one_that_describes_it(pack, quantize):
     made, _ = pack(quantize)

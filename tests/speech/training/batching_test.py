@@ -205,7 +205,7 @@ def test_batch_seconds_bounds_the_audio_of_every_batch():
         assert devices * rows == 32 or 2 * devices * rows * samples > 60 * 100
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("num_buckets", [None, 1, 2])
 def test_a_script_may_reshape_batches_of_ordinary_recordings_by_their_size(num_buckets):
     prompts = speech.open_data("prompts")

@@ -354,7 +354,7 @@ def test_tiles_never_hold_the_logits():
     assert compiled.memory_analysis().temp_size_in_bytes < logits / 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_arguments_are_named():
     logits, logit_paddings, labels, label_paddings = single(problem(13))
     with pytest.raises(ValueError, match="`logit_paddings` must have shape"):

@@ -37,7 +37,7 @@ def find_wrong_and_named(measure, rows, scans_steps=False):
     return wrong, {name for name in expected if re.search(rf"/{name}\b", report)}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("scans_steps", [False, True])
 def test_outputs_that_use_a_sum_over_the_batch_for_each_example_are_named(scans_steps):
     def measure(rows):

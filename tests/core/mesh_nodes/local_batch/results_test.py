@@ -79,8 +79,7 @@ def metrics(rows, running):
     }
 
 
-@pytest.mark.sampled(0, 1)
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("batch_size", "num_nodes"), [(12, 3), (2, 2)])
 def test_metrics_are_those_of_the_whole_batch(batch_size, num_nodes):
     chex.assert_trees_all_close(*run(metrics, batch_size, num_nodes), rtol=1e-5, atol=1e-6)
@@ -179,6 +178,7 @@ def test_nodes_never_draw_the_same_noise_for_their_examples():
     assert [len(set(drawn.tolist())) for drawn in found] == [12] * 6
 
 
+@pytest.mark.release
 def test_nodes_draw_different_poisson_counts():
     found, _ = run(lambda rows, running: jax.random.poisson(KEY, 1000.0, (len(rows),)))
     first, second = np.split(np.asarray(found), 2)

@@ -129,7 +129,7 @@ def run_on_nodes(function, weights, held, kind):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(0, 12)
+@pytest.mark.sampled(0, 7)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("name", LOCAL)
 def test_a_node_computes_with_its_own_weights_and_examples_alone(name, kind):

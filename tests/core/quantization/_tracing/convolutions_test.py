@@ -152,7 +152,7 @@ def test_codes_of_a_policy_give_the_sums_of_numpy(channels):
     assert error(program.compile()(params, clips, x), expected) < 1e-5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradients_pass_the_rounding_and_keep_taps_alike():
     kernel, x = draw(3, 3, 32, 32), draw(1, 5, 5, 32)
     stored = store(convolve, kernel, x, 8)

@@ -94,6 +94,7 @@ def test_the_clips_of_an_inner_activation_get_their_gradient_from_the_body(wrap)
     assert all(map(np.any, jax.tree.leaves(actual)))
 
 
+@pytest.mark.release
 def test_a_rule_that_stops_gradients_stops_those_of_weights_and_inputs():
     (_, *others), *_ = gradients(fused(lambda function: with_vjp(function, factor=0.0)))
     assert not any(map(np.any, jax.tree.leaves(others)))

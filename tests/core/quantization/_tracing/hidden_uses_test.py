@@ -80,7 +80,7 @@ def test_a_weight_that_a_rule_then_takes_for_a_table_is_named():
         jax.eval_shape(gossamer.quantize(model, policy), PARAMS, X)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_custom_derivative_does_not_hide_a_concatenation_in_training():
     def model(params, x):
         return x @ halve_gradient(join(params["first"], params["second"]))

@@ -64,6 +64,7 @@ def test_our_own_format_keeps_adapters_that_can_be_switched():
     np.testing.assert_allclose(found, trained, atol=ATOL)
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("library", ["function", "linen", "nnx", "equinox"])
 def test_merged_weights_serve_only_calls_with_their_adapter(library, tmp_path):
     equinox = Equinox(jax.tree.map(jnp.asarray, PARAMS))

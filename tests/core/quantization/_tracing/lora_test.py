@@ -220,7 +220,7 @@ class Stack(nn.Module):
         return nn.scan(nn.remat(Layer), **options)(name="layers")(x, None)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scanned_layers_of_linen():
     model = gossamer.quantize(Stack(), gossamer.q4_0())
     shapes = jax.eval_shape(model.init, jax.random.key(0), X)

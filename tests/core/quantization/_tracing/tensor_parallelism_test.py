@@ -99,7 +99,7 @@ def train(model, params):
     return jax.jit(lambda params: jax.vjp(jax.jit(model), params, X)[0])(params)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("earlier_devices", [None, 4])
 def test_a_call_before_training_decides_nothing(earlier_devices):
     function, weights = LAYERS["columns and rows"]

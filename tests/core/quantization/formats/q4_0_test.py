@@ -72,7 +72,7 @@ def test_onnx_runtime_finds_the_packed_codes_also_in_a_short_last_group():
     np.testing.assert_array_equal(codes * np.repeat(scales, 32, axis=0)[:70], rounded)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_weights_in_bfloat16_keep_their_dtype_and_their_codes():
     rounded, packed = round_kernel(draw(64, 32).astype(jnp.bfloat16))
     assert rounded.dtype == jnp.bfloat16

@@ -117,7 +117,7 @@ def test_a_program_keeps_its_results(name, operands):
     assert compare(function, operands) == set(left.split())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("change", [{"axis": 1}, {"power": 4}, {"of_mean": jnp.abs}])
 def test_what_only_resembles_a_layer_norm_is_left_alone(change, operands):
     assert "rsqrt" in compare(lambda p, x: layer_norm(p, dense(p, x), **change), operands)

@@ -189,7 +189,7 @@ def test_all_ways_to_call_a_module_round_it(tmp_path):
     np.testing.assert_array_equal(*([x.dropout(X), x.dropout(X)] for x in bound))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_gates_of_an_optimized_lstm_are_rounded_as_those_of_a_plain_one():
     cells = nn.OptimizedLSTMCell(32), nn.LSTMCell(32)
     optimized, plain = (gossamer.quantize(cell) for cell in cells)

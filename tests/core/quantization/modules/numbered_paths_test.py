@@ -34,7 +34,7 @@ class Classifier(nnx.Module):
         return self.head(nnx.relu(self.norm(self.layer(x))))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_numbered_statistics_are_loaded_without_a_warning(tmp_path):
     model = gossamer.quantize(Classifier(), gossamer.q4_0())
     model.norm.mean[...] = X[0]

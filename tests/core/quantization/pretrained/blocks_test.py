@@ -122,7 +122,7 @@ def test_a_function_with_effects_stays_whole():
     np.testing.assert_allclose(run_blocks(cut, BATCHES[0]), count(LISTED, *BATCHES[0]), atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gram_matrices_are_those_of_the_inputs_and_shared_by_equal_ones(monkeypatch):
     monkeypatch.setattr(_grams, "_PANEL", 20)
     for batches in (BATCHES[:2], BATCHES):

@@ -172,7 +172,7 @@ def test_scanned_adapters_give_the_result_of_merging_first(up):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_adapter_of_a_kept_weight_is_merged_too_unless_lora_is_false():
     model = functools.partial(residual, up=lambda x, own: x @ own["up"] + x @ own["a"] @ own["b"])
     small = calibrate(model, LAYERS | ADAPTER, BATCHES, policy=gossamer.q4_0(keep="up"))

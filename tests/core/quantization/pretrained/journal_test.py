@@ -40,7 +40,7 @@ def in_python(function):
     return lambda x: jax.pure_callback(lambda x: function(np.asarray(x)), x, x)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("mistake", "mended", "options"),
     [
@@ -64,7 +64,7 @@ def test_changed_code_is_calibrated_again_and_nothing_is_deleted(
     assert list_files(tmp_path) == all_files  # That call has only read.
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_resumed_layers_keep_their_explicit_sharding(tmp_path):
     with jax.set_mesh(jax.make_mesh((2,), ("model",), (jax.sharding.AxisType.Explicit,))):
         params = {"up": jax.device_put(PARAMS["up"], jax.P(None, None, "model"))}

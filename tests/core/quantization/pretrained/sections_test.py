@@ -110,7 +110,7 @@ def test_sections_are_quantized_as_one_matrix_with_independent_sections(is_own_f
     assert np.mean(found == expected) > 0.95  # A tie that rounds the other way changes later rows.
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("small_sections")
 @pytest.mark.parametrize(
     ("policy", "inputs"), [(None, 300), (gossamer.nvfp4(), 304), (gossamer.int4(), 384)]

@@ -88,7 +88,7 @@ def test_against_a_grid(field):
         np.testing.assert_allclose(found, expected, atol=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("name", "state", "radius", "coefficient"),
     [

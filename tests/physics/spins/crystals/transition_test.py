@@ -133,7 +133,7 @@ def test_a_field_lowers_the_neel_temperature_and_rounds_that_of_curie(key):
     assert found.temperature * BOLTZMANN > 2.269
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize(
     ("crystal", "period", "weights"),
     [

@@ -48,7 +48,7 @@ def test_stiffness_of_order(kind):
     np.testing.assert_allclose(found.current, 0, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_averages_of_made_up_runs():
     """Normal magnetizations have U = 0, and the variances that went in come out."""
     model = SpinModel(Lattice("square", (8, 8)), anisotropy=0.2, moment=2.0)

@@ -175,7 +175,7 @@ def test_rows_of_an_embedding(kind, bits):
     np.testing.assert_array_equal(run(graph), np.asarray(dequantize(weight)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_refusals():
     graph = Graph("refused")
     x = graph.input("x", [ROWS, INPUTS])

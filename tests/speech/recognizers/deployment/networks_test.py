@@ -87,7 +87,7 @@ def test_encoder_in_parts(make_recognizer, quantize, lookahead):
     np.testing.assert_allclose(np.concatenate(parts), np.asarray(expected)[0], **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_blockwise_encoder_is_near(make_recognizer):
     made = make_recognizer("int4_paper")
     x = draw(12, 240)

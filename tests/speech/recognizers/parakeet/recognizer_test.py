@@ -47,7 +47,7 @@ def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
     assert set(starts) <= set(by_transformers[f"{kind}/frames"].tolist())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path):
     checkpoint, waveform = open_checkpoint(parakeets["tdt"]), miniatures.waveform()
     programs = ParakeetPrograms(checkpoint, checkpoint.load_params(), 32, tmp_path / "programs")

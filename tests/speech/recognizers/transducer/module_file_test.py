@@ -205,7 +205,7 @@ def test_saved_language_models_give_a_density_ratio(runtime, path, corpus, varia
     assert_finds_what_jax_does(recognizer, lambda: InLinen().bind(variables), corpus, fusion=fusion)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_has_long_recordings_subtitles_alignment_and_a_report(path, corpus, tmp_path):
     recognizer = speech.load(path, module=InLinen(), vad=False)
     long = recognizer.transcribe(np.tile(WAVEFORM, 16), 8000)

@@ -258,7 +258,7 @@ def test_attention_is_mapped_differentiated_and_left_to_xla_elsewhere():
     assert calls.ATTENTION not in exported.mlir_module()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stored", ["bias", "memory"])
 def test_a_stored_weight_may_be_a_bias_but_stays_in_codes_as_keys(stored):
     def function(params, x):

@@ -64,7 +64,7 @@ def test_nbest_smoothing_changes_inputs_and_targets():
     assert run(nbest=1.0)[0] == by_hand([11, 4, 4, 11, 2, 2, 2], [4, 4, 9, 2, 2, 2, 9])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scheduled_sampling_and_switchout_change_the_inputs_alone():
     targets = [2, 4, 6, 9, 6, 9]
     assert run(scheduled_sampling=1.0, ramp="constant")[0] == by_hand([11, 2, 2, 2, 11, 2], targets)
