@@ -13,7 +13,7 @@ References:
 """
 
 import io
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import scipy.signal
@@ -117,7 +117,7 @@ def encode(waveform: np.ndarray, codec: str) -> np.ndarray:
 
 
 def _pass_band(waveform: np.ndarray, line: Line) -> np.ndarray:
-    sections = scipy.signal.butter(
-        3, (line.low, line.high), "bandpass", fs=SAMPLE_RATE, output="sos"
-    )
-    return np.asarray(scipy.signal.sosfilt(sections, waveform))
+    # SciPy has no annotations, and pyright takes over 20 minutes to infer these from its source.
+    signal: Any = scipy.signal
+    sections = signal.butter(3, (line.low, line.high), "bandpass", fs=SAMPLE_RATE, output="sos")
+    return np.asarray(signal.sosfilt(sections, waveform))
