@@ -44,7 +44,8 @@ class Learners:
             self._state = jax.tree.map(spread, _axes(state), state, is_leaf=lambda x: x is None)
             return
         copies = jax.tree.map(
-            lambda x: np.broadcast_to(x, (number, *x.shape)), state._replace(key=None)
+            lambda x: np.broadcast_to(x, (number, *x.shape)),
+            state._replace(key=None),  # pyright: ignore[reportArgumentType]
         )
         self._state = self._place(copies._replace(key=jax.random.split(state.key, number)))
 

@@ -42,10 +42,10 @@ def main() -> None:
         options.model,
     ]
     command += ["--stream", "--provisional", "--raw", "--format", "ctm", "-"]
-    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    pipe = subprocess.PIPE
     provisional: Shown = []
     final: Shown = []
-    with subprocess.Popen(command, **pipes) as process:
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
         assert process.stdin is not None
         assert process.stdout is not None
         assert process.stderr is not None

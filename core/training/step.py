@@ -143,7 +143,7 @@ def init_state(
     state = TrainState(step, params, optimizer.init(params), key, skipped, statistics)
     if num_learners is None:
         return state
-    shared = learners.replicate(state._replace(key=None), num_learners)
+    shared = learners.replicate(state._replace(key=None), num_learners)  # pyright: ignore[reportArgumentType]
     return shared._replace(key=jax.random.split(key, num_learners))
 
 

@@ -114,7 +114,7 @@ def _walk_facts(jaxpr: Any, times: int, attached: bool) -> Iterator[Fact]:
         if isinstance(name, _Name) and name.is_attached == attached:
             for fact in name.facts:
                 if isinstance(fact, Gradients | Miss):
-                    fact = fact._replace(num_bytes=fact.num_bytes * times)
+                    fact = fact._replace(num_bytes=fact.num_bytes * times)  # pyright: ignore[reportArgumentType]
                 yield fact
         for inner_jaxpr in jax.extend.core.jaxprs_in_params(equation.params):
             scan_length = equation.params.get("length", 1)

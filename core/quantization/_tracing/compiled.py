@@ -100,7 +100,7 @@ def _box(value: Any) -> Any:
         dropout=value.dropout,
         offsets=tuple(axis.astype(np.int64).tobytes() for axis in value.view.offsets),
         start=value.view.start,
-        picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
+        picks=tuple(pick._replace(indices=None) for pick in value.view.picks),  # pyright: ignore[reportArgumentType]
     )
     indices = [pick.indices for pick in value.view.picks]
     return _BoxedView(value.floats, value.gradient_source, indices, description)

@@ -604,7 +604,7 @@ def _lay_out(match: _Match, shapes: Mapping[str, tuple[int, ...]]) -> Adapter | 
             return None
         static_indices = elements(matrix_indices._replace(picks=()), axes.stack).ravel().tolist()
         # The values of dynamic indices are traced, so only their strides and ranges are compared.
-        dynamic_indices = [pick._replace(indices=None) for pick in matrix_indices.picks]
+        dynamic_indices = [pick._replace(indices=None) for pick in matrix_indices.picks]  # pyright: ignore[reportArgumentType]
         positions.append((stack_shape, static_indices, dynamic_indices))
         layouts.append(layout)
 

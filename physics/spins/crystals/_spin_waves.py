@@ -89,7 +89,7 @@ class SpinWaves:
             return np.linalg.eigvalsh(self.curvature(start + offset @ steps))[0]
 
         softest = curvatures[: len(grid), 0]
-        nearby = minimum_filter(softest.reshape(counts), size=3, mode="wrap").ravel()
+        nearby = minimum_filter(softest.reshape(tuple(counts)), size=3, mode="wrap").ravel()
         minima = sorted(np.flatnonzero(softest == nearby), key=lambda index: softest[index])
         descents = (
             minimize(lowest_curvature, simplex[0], (grid[index],), "Nelder-Mead", options=options)
