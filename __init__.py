@@ -11,7 +11,7 @@ import lazy_loader
 
 from gossamer.core.guards.installation import warn_of_faults as _warn_of_faults
 
-__version__ = "0.12.0.dev0"
+__version__ = "0.13.0.dev0"
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
 
 # The wheel lacks the benchmarks' helpers. This variable names the folder `benchmarks` of a

@@ -172,7 +172,7 @@ def quantize(
             `policy` refers to the layer's input. By default, the last path component is replaced
             with "input". Weights that would then share a site, as with PyTorch's dotted names, get
             separate sites: "a.b/input" for "a.b.weight".
-        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.11.0":
+        release: only for a training checkpoint of an earlier release, from "0.5.0" to "0.12.0":
             that release, whose rules and defaults then apply, also those of `low_bits` and `nvfp4`.
             Arguments that you pass take precedence.
 

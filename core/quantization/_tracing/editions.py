@@ -170,6 +170,7 @@ _BY_RELEASE = {
     "0.9.0": Edition.V0_8,
     "0.10.0": Edition.V0_10,
     "0.11.0": Edition.V0_11,
+    "0.12.0": Edition.V0_12,
 }
 
 
