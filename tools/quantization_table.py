@@ -30,6 +30,7 @@ COMMITS = {
     "0.9.0": "766ff5f",
     "0.10.0": "9465031",
     "0.11.0": "8d788cc3",
+    "0.12.0": "0e21e3cd",
 }
 TABLE = RELEASED / "quantization_table.jsonl"
 PERTURBATION = 2e-6  # relative; about 30 times the rounding error of float32

@@ -1,7 +1,8 @@
 """Models that release 0.11.0 quantized with defaults that have changed since, or were new then.
 
 defaults/NAME.safetensors    the packed file of each model in `MODELS`
-defaults/NAME.npz            its outputs in training
+defaults/NAME.npz            its outputs in training; since 0.12.0 also those of the packed file,
+                             which differ where a merged adapter had dropout
 defaults/optimizer.*         a state of `straight_through` with an adapter, and its packed outputs
 
 Activations stay in float where possible, so that all processors agree.
@@ -97,8 +98,10 @@ def write():
     folder.mkdir()
     for name, (function, params, make_policy) in MODELS.items():
         model = gossamer.quantize(function, make_policy())
-        np.savez(folder / f"{name}.npz", outputs=jax.jit(model)(params, INPUTS))
-        gossamer.pack_model(model, params).save(folder / f"{name}.safetensors")
+        outputs = jax.jit(model)(params, INPUTS)
+        packed = gossamer.pack_model(model, params)
+        packed.save(folder / f"{name}.safetensors")
+        np.savez(folder / f"{name}.npz", outputs=outputs, packed=packed(INPUTS))
 
     optimizer, params = create_optimizer(), with_adapter(16)
     gradients = jax.grad(lambda params: adapt(params, INPUTS).var())(params)

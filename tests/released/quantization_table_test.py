@@ -19,8 +19,7 @@ RELEASES = sorted({release for _, release in TABLE}, key=lambda name: int(name.s
 
 def check_entry(name, release, jit):
     """Compares an idiom with its entry; without `release`, with that of the last release."""
-    # Only 0.11.0 merged adapters in our own format.
-    expected = TABLE[name, release or ("0.10.0" if name == "lora" else RELEASES[-1])]
+    expected = TABLE[name, release or RELEASES[-1]]
     with warnings.catch_warnings(action="ignore", category=UserWarning):  # of weights left in float
         arrays = idioms.draw_arrays(name, expected["seed"])
         found = idioms.run(name, *arrays, jit=jit, release=release)
@@ -45,5 +44,5 @@ def test_an_idiom_is_quantized_as_each_release_did(name, jit):
 
 
 def test_the_table_has_every_idiom_for_every_release():
-    assert {"0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.11.0"} <= set(RELEASES)
+    assert {"0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.11.0", "0.12.0"} <= set(RELEASES)
     assert set(TABLE) == {(name, release) for name in idioms.IDIOMS for release in RELEASES}
