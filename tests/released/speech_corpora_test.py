@@ -1,0 +1,82 @@
+"""Speech runs of release 0.12.0 keep their texts, their samples and their held-out rows."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from gossamer.core.runs import data_digest, metrics
+from gossamer.speech.config.language_model_run import LanguageModelRun
+from gossamer.speech.corpora import sentences
+from gossamer.speech.jobs import language_model
+
+from . import speech_corpora
+from .speech_corpora import MODELS, TRANSDUCERS
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:the run in .* continues under other versions"),
+]
+
+
+@pytest.fixture(autouse=True)
+def expected(unpack, monkeypatch):
+    unpack("corpora-0.12.0")
+    monkeypatch.delenv("TFDS_DATA_DIR", raising=False)
+    return json.loads(Path("expected.json").read_bytes())
+
+
+@pytest.mark.parametrize("run", TRANSDUCERS)
+def test_a_run_finds_its_prepared_data(run, expected):
+    prepared = set(Path("cache").rglob("*"))
+    assert speech_corpora.read_corpus(run) == expected["corpora"][run]
+    assert set(Path("cache").rglob("*")) == prepared
+
+
+@pytest.mark.parametrize("run", TRANSDUCERS)
+def test_a_run_prepares_the_same_data_again(run, expected):
+    shutil.rmtree("cache")
+    assert speech_corpora.read_corpus(run) == expected["corpora"][run]
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")  # untrained models reach the limit on labels
+@pytest.mark.parametrize("run", TRANSDUCERS)
+def test_a_transducer_gives_the_same_score(run, expected):
+    # A sum over a hundred labels, on another processor.
+    assert speech_corpora.score(run) == pytest.approx(expected["scores"][run], rel=1e-4)
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_a_record_holds_out_the_same_rows_of_an_edited_manifest(model, expected):
+    assert speech_corpora.find_held_out(model) == expected["held out"][model]
+
+
+@pytest.mark.release
+@pytest.mark.filterwarnings("ignore::UserWarning")  # as above
+@pytest.mark.parametrize("model", ["alone.safetensors", "script.safetensors"])
+def test_evaluate_scores_as_many_rows(model, expected):
+    assert speech_corpora.count_scored(model, "edited.tsv") == expected["scored"][model]
+
+
+@pytest.mark.release
+def test_an_interrupted_run_goes_on_with_its_data_and_its_record(expected):
+    folder = Path("runs/calls-stopped")
+    first_step = metrics.read_log(folder)[0]
+    speech_corpora.train("calls", str(folder))
+    assert metrics.read_log(folder)[0] == first_step  # with its time, so it was not taken again
+    assert speech_corpora.read_corpus(folder.name) == expected["corpora"]["calls"]
+    assert speech_corpora.find_held_out(str(folder)) == expected["held out"]["runs/calls"]
+
+
+def test_a_language_model_keeps_its_texts_and_its_perplexity(expected):
+    run = LanguageModelRun(text=("calls.txt",), run=Path("runs/texts"))
+    rules = language_model._settle_reading(run).table_rules
+    text, model = sentences.read_sentences(run.text, rules=rules), language_model.load(run.folder)
+    assert {"train": text.train, "dev": text.dev} == expected["sentences"]
+    assert not data_digest.changes(run.folder, language_model._digest(text, model.vocabulary))
+
+    labels = sentences.encode(text.dev, model.vocabulary)
+    released = json.loads((run.folder / "result.json").read_bytes())["perplexity"]
+    perplexity = language_model.measure_perplexity(model, labels).label
+    assert perplexity == pytest.approx(released, rel=1e-5)  # a sum in float32
