@@ -18,14 +18,17 @@ References:
 """
 
 import dataclasses
+import functools
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
+from jax.typing import DTypeLike
 
 from ..core.layers.attention import attend
+from ..core.layers.mixed_precision import add_bias, cast
 from ..core.quantization.tensor import product_of_numbers
 from .config import EncoderConfig
 
@@ -43,6 +46,7 @@ class Dense(nn.Module):
     """A linear layer that can be tapped."""
 
     size: int
+    dtype: DTypeLike | None = None  # of the matmul and the outputs
 
     @nn.compact
     def __call__(self, x: jax.Array) -> jax.Array:
@@ -50,8 +54,8 @@ class Dense(nn.Module):
         kernel = self.param("kernel", nn.initializers.lecun_normal(), (x.shape[-1], self.size))
         bias = self.param("bias", nn.initializers.zeros, (self.size,))
         self.sow("inputs", "x", x)
-        outputs = product_of_numbers(x, kernel)
-        outputs = outputs + jnp.broadcast_to(bias, outputs.shape)
+        outputs = product_of_numbers(cast(x, self.dtype), cast(kernel, self.dtype))
+        outputs = add_bias(outputs, bias, self.dtype)
         if self.has_variable("taps", "y"):
             outputs = outputs + self.get_variable("taps", "y")
         return outputs
@@ -62,13 +66,14 @@ class Attention(nn.Module):
 
     size: int  # of inputs and outputs, a multiple of `heads`
     heads: int
+    dtype: DTypeLike | None = None  # of matmuls and activations; the softmax is in float32
 
     def setup(self):
         """See `flax.linen.Module.setup`."""
-        self.query = Dense(self.size)
-        self.key = Dense(self.size)
-        self.value = Dense(self.size)
-        self.output = Dense(self.size)
+        self.query = Dense(self.size, self.dtype)
+        self.key = Dense(self.size, self.dtype)
+        self.value = Dense(self.size, self.dtype)
+        self.output = Dense(self.size, self.dtype)
 
     def project(self, x: jax.Array) -> KeysValues:
         """Keys and values of what is attended to, [..., K, size]."""
@@ -91,12 +96,13 @@ class FeedForward(nn.Module):
     size: int  # of inputs and outputs
     hidden: int  # size between the layers
     activation: Callable[[jax.Array], jax.Array]  # element by element
+    dtype: DTypeLike | None = None  # of matmuls and activations
 
     @nn.compact
     def __call__(self, x: jax.Array) -> jax.Array:
         """[..., size] -> [..., size]."""
-        wide = self.activation(Dense(self.hidden, name="expand")(x))
-        return Dense(self.size, name="contract")(wide)
+        wide = self.activation(Dense(self.hidden, self.dtype, name="expand")(x))
+        return Dense(self.size, self.dtype, name="contract")(wide)
 
 
 def exact_gelu(x: jax.Array) -> jax.Array:
@@ -113,20 +119,22 @@ class EncoderLayer(nn.Module):
     dropout: float = 0.0  # after each of the two
     activation: Callable[[jax.Array], jax.Array] = exact_gelu  # of the feed-forward network
     epsilon: float = dataclasses.field(default=EPSILON, kw_only=True)
+    dtype: DTypeLike | None = dataclasses.field(default=None, kw_only=True)  # of activations
 
     @nn.compact
     def __call__(self, x: jax.Array, valid: jax.Array, *, deterministic: bool = True) -> jax.Array:
         """Maps states [..., T, size]; `valid` is the mask of keys, [..., T] or [..., T, T]."""
         visible = valid if valid.ndim == x.ndim else valid[..., None, :]
         drop = nn.Dropout(self.dropout, deterministic=deterministic)
-        attention = Attention(self.size, self.heads)
-        feed_forward = FeedForward(self.size, self.hidden, self.activation)
+        attention = Attention(self.size, self.heads, self.dtype)
+        feed_forward = FeedForward(self.size, self.hidden, self.activation, self.dtype)
         # Their layers are this layer's own: "query" stands beside "expand", as in BERT.
         nn.share_scope(self, attention)
         nn.share_scope(self, feed_forward)
         mixed = drop(attention(x, attention.project(x), visible))
-        x = nn.LayerNorm(epsilon=self.epsilon, name="attention_norm")(x + mixed)
-        return nn.LayerNorm(epsilon=self.epsilon, name="output_norm")(x + drop(feed_forward(x)))
+        norm = functools.partial(nn.LayerNorm, epsilon=self.epsilon, dtype=self.dtype)
+        x = norm(name="attention_norm")(x + mixed)
+        return norm(name="output_norm")(x + drop(feed_forward(x)))
 
 
 class Encoder(nn.Module):

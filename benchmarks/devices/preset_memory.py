@@ -48,7 +48,9 @@ def _sound(config: Any) -> dict[str, Any]:
 def transducer(preset: str) -> tuple[Any, Task]:
     """Returns a preset and its task, which has shapes for its parameters and for one batch."""
     _, config = four_bit_presets.ROWS[preset]
-    model = policies.with_policy(Transducer(config.model, LABELS), config.quantize)
+    model = policies.with_policy(
+        Transducer(config.model, LABELS, dtype=config.precision), config.quantize
+    )
     seconds, rows = config.data.buckets[-1]
     length = math.ceil(seconds * loader.LABELS_PER_SECOND)
     batch = _sound(config) | {

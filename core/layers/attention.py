@@ -18,6 +18,7 @@ from jax.tree_util import Partial
 from ..kernels import calls
 from ..kernels.choice import native_on_cpu
 from ..quantization.tensor import product_of_numbers
+from .mixed_precision import widen
 
 _HIDDEN_SCORE = -1e9
 _MIN_RELATIVE_SIZE = 32  # of a head, for the kernel with relative positions
@@ -65,12 +66,14 @@ def _plain(
     key, value = (x if heads_first else x.swapaxes(-2, -3) for x in (key, value))
     product = jnp.vectorize(product_of_numbers, signature="(q,d),(d,k)->(q,k)")
     scores = product(query / query.shape[-1] ** 0.5, key.mT.astype(query.dtype))
+    scores = widen(scores)  # The softmax needs float32.
     scores = jnp.where(
         jnp.broadcast_to(visible[..., None, :, :], scores.shape), scores, _HIDDEN_SCORE
     )
     # The softmax divides the mixtures, which are far fewer than the weights.
     weights = jnp.exp(scores - jax.lax.stop_gradient(scores.max(-1, keepdims=True)))
-    return (weights @ value / weights.sum(-1, keepdims=True)).swapaxes(-2, -3)
+    mixtures = weights.astype(query.dtype) @ value
+    return (mixtures / weights.sum(-1, keepdims=True)).astype(mixtures.dtype).swapaxes(-2, -3)
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))

@@ -62,15 +62,18 @@ def lstm_scan(
 
     Args:
         projected: ``x W_x + b``, ``[time, ..., batch, 4 size]``; the dots are directions, if any.
+            Its dtype is that of the matmuls' operands, and of what is stored for the gradient.
         recurrent: ``W_h``, ``[..., size, 4 size]``, float or quantized; if bfloat16, only its
             products use that precision.
         state: hidden and cell state before the first frame, each ``[..., batch, size]``.
+            Its dtype is that of the gates.
         clips: parameters of the quantizer.
         quantizer: of the hidden state, before the product with ``W_h``; its scale must be static.
         name: of ``W_h``, for the audit.
 
     Returns:
-        The unquantized hidden states ``[time, ..., batch, size]``, and the final state.
+        The unquantized hidden states ``[time, ..., batch, size]`` in `output_dtype`, and the final
+        state.
     """
     # Under `shard_map`, a custom gradient needs operands that vary over the same mesh axes.
     operands = varying.alike(projected, recurrent, state, clips)
@@ -79,15 +82,25 @@ def lstm_scan(
     return outputs
 
 
+def output_dtype(projected: jax.Array, state: LSTMState, quantizer: Quantizer | None) -> Any:
+    """The dtype in which `lstm_scan` returns the hidden states of all frames."""
+    # Quantized states are quantized again later, and must then give the same integers.
+    return projected.dtype if quantizer is None else state[0].dtype
+
+
 @functools.partial(jax.custom_vjp, nondiff_argnums=(4, 5))
 def _scan(projected, recurrent, state, clips, quantizer, name):
     """The recurrence as a plain scan; under differentiation, `_scan_forward` replaces it."""
     weights = _cast_codes(recurrent, jnp.float32)
 
-    def step(state, z):
-        previous = state[0] if quantizer is None else quantizer.codes(clips, state[0])
-        hidden, cell, *_ = advance_cell(z + matmul(previous, weights, name=name), state[1])
-        return (hidden, cell), hidden
+    def step(state, projected_frame):
+        hidden, cell = state
+        previous = (
+            hidden.astype(projected.dtype) if quantizer is None else quantizer.codes(clips, hidden)
+        )
+        z = projected_frame.astype(cell.dtype) + matmul(previous, weights, name=name)
+        hidden, cell, *_ = advance_cell(z, cell)
+        return (hidden, cell), hidden.astype(output_dtype(projected, state, quantizer))
 
     last, hidden = jax.lax.scan(step, state, projected)
     return hidden, last
@@ -201,22 +214,27 @@ def _scan_forward(projected, recurrent, state, clips, quantizer, name):
     # Its scale is the same in all frames, so later frames only replace its integer values.
     quantized_start = None if quantizer is None else quantizer.codes(clips, first_hidden)
 
-    # The quantized hidden state is carried too, so that quantizing fuses into the cell's kernel.
+    # The matmul's operand is carried too, so that its quantizer or cast joins the cell's kernel.
     def step(weights, carry, projected_frame):
         """Advances one frame; also returns its hidden state and `linearize_cell`'s derivatives."""
-        hidden, previous_cell, codes = carry
-        matmul_input = hidden if quantized_start is None else quantized_start.replace(codes)
-        z = projected_frame + matmul(matmul_input, weights, name=name)
+        _, previous_cell, operand = carry
+        matmul_input = operand if quantized_start is None else quantized_start.replace(operand)
+        z = projected_frame.astype(previous_cell.dtype) + matmul(matmul_input, weights, name=name)
         hidden, cell, tanh_cell, gates = advance_cell(z, previous_cell)
-        if quantizer is not None:
-            codes = quantizer.codes(clips, hidden).codes.astype(codes.dtype)
-        return (hidden, cell, codes), (hidden, linearize_cell(gates, tanh_cell, previous_cell))
+        values = hidden if quantizer is None else quantizer.codes(clips, hidden).codes
+        operand = values.astype(operand.dtype)
+        derivatives = linearize_cell(gates, tanh_cell, previous_cell)
+        derivatives = [derivative.astype(projected.dtype) for derivative in derivatives]
+        return (hidden, cell, operand), (operand if quantizer is None else hidden, derivatives)
 
     def run(scan, dtype):
         """Scans all frames with `scan`, holding the quantized values of h and W_h in `dtype`."""
-        first_codes = None if quantized_start is None else quantized_start.codes.astype(dtype)
+        if quantized_start is None:
+            first_operand = first_hidden.astype(projected.dtype)
+        else:
+            first_operand = quantized_start.codes.astype(dtype)
         step_with_weights = functools.partial(step, _cast_codes(recurrent, dtype))
-        first_carry = first_hidden, first_cell, first_codes
+        first_carry = first_hidden, first_cell, first_operand
         (last_hidden, last_cell, _), frames = scan(step_with_weights, first_carry, projected)
         return (last_hidden, last_cell), frames
 
@@ -236,15 +254,14 @@ def _scan_forward(projected, recurrent, state, clips, quantizer, name):
 def _forward_unrolled(step, state, projected):
     """Like ``jax.lax.scan(step, state, projected)``, but with fewer kernels on an accelerator.
 
-    `step` returns the next state, which starts with the hidden state, and the outputs (hidden
-    state, six derivatives). Storing an array costs a kernel per frame, so the six are concatenated
-    inside the loop, and split after it.
+    `step` returns the next state, and the outputs (hidden state, six derivatives). Storing an array
+    costs a kernel per frame, so the six are concatenated inside the loop, and split after it.
     """
 
     def joining_step(state, z):
         # Without the barrier, XLA computes a frame's cell again in the kernels of later frames.
-        state, (_, derivatives) = jax.lax.optimization_barrier(step(state, z))
-        return state, (state[0], jnp.concatenate(derivatives, axis=-1))
+        state, (hidden, derivatives) = jax.lax.optimization_barrier(step(state, z))
+        return state, (hidden, jnp.concatenate(derivatives, axis=-1))
 
     last, (hidden, derivatives) = unrolled_scan(joining_step, state, projected)
     # XLA cancels this split against the concatenation in `_backward_unrolled`.
@@ -257,11 +274,13 @@ def _scan_backward(quantizer, name, residuals, gradients):
     recurrent, first_hidden, clips, hidden, derivatives = residuals
     hidden_gradients, dlast = gradients
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
-    previous_hidden = jnp.concatenate([first_hidden[None], hidden[:-1]])
+    previous_hidden = jnp.concatenate([first_hidden[None].astype(hidden.dtype), hidden[:-1]])
+    # The range of float16 is too small for gradients times dequantized weights.
+    dtype = jnp.bfloat16 if derivatives[0].dtype == jnp.bfloat16 else weights.dtype
     # Q(h), its elementwise derivative, and the VJP for the quantizer's clipping thresholds.
     quantized, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
     dfirst, (dz, dquantized) = jax.lax.platform_dependent(
-        jnp.swapaxes(weights, -1, -2),
+        jnp.swapaxes(weights, -1, -2).astype(dtype),
         dlast,
         (hidden_gradients, derivatives, slope),
         cpu=_backward_on_cpu,
@@ -270,8 +289,9 @@ def _scan_backward(quantizer, name, residuals, gradients):
     # dW_h = sum of Q(h)^T dz over time t and batch b; h is the hidden size, z the gates' size.
     dweights = jnp.einsum(
         "t...bh,tb...z->...hz",
-        quantized.astype(weights.dtype),
-        dz.astype(weights.dtype),
+        quantized.astype(dtype),
+        dz.astype(dtype),
+        preferred_element_type=weights.dtype,
         out_sharding=jax.typeof(weights).sharding,  # the batch may be sharded
     )
     (drecurrent,) = weights_vjp(dweights)
@@ -289,8 +309,8 @@ def _backward_on_cpu(transposed, dlast, frames):
         """Backpropagates (dh, dc) through one frame; also returns its dz and dQ(h)."""
         (dh, dc), (dh_out, derivatives, slope) = carry, frame
         by_gate, dc = backpropagate_cell(dh + dh_out, dc, derivatives)
-        dz = jnp.concatenate(by_gate, axis=-1)
-        dquantized = product_of_numbers(dz, transposed)
+        dz = jnp.concatenate(by_gate, axis=-1).astype(derivatives[0].dtype)
+        dquantized = product_of_numbers(dz, transposed).astype(dh.dtype)
         dh = dquantized if slope is None else dquantized * slope
         return (dh, dc), (jnp.moveaxis(dz, -2, 0), dquantized)
 
@@ -326,9 +346,10 @@ def _backward_unrolled(transposed, dlast, frames):
         dh = _add_up_for_each_gate(dh_terms) + dh_out
         # Each gate's dz comes out in four equal copies, of which `_take_own_gate` keeps one.
         dz_by_gate, dc = backpropagate_cell(dh, dc, derivatives)
+        dz = _take_own_gate(dz_by_gate).astype(derivatives[0].dtype)
         # The barrier keeps XLA from recomputing this frame in the kernels of later frames.
-        dz, dc = jax.lax.optimization_barrier((_take_own_gate(dz_by_gate), dc))
-        dquantized_terms = product_of_numbers(dz, weights_by_gate)
+        dz, dc = jax.lax.optimization_barrier((dz, dc))
+        dquantized_terms = product_of_numbers(dz, weights_by_gate).astype(dc.dtype)
         dquantized = dquantized_terms.sum(axis=-3)
         # [..., 4, batch, size] -> [batch, ..., 4 size], for the weight's gradient.
         dz = jnp.moveaxis(dz, -2, 0)

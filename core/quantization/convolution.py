@@ -30,7 +30,14 @@ FEW_GROUPS = 4  # groups that are computed one by one
 
 
 def convolve(
-    x: Tensor, kernel: Tensor, *, stride: int = 1, padding: int = 0, groups: int = 1, name: str = ""
+    x: Tensor,
+    kernel: Tensor,
+    *,
+    stride: int = 1,
+    padding: int = 0,
+    groups: int = 1,
+    name: str = "",
+    dtype: Any = None,
 ) -> jax.Array:
     """The convolution of images with a kernel, in integers where both are quantized.
 
@@ -42,6 +49,8 @@ def convolve(
         padding: p, zeros on each side of the image.
         groups: number of channel groups; must divide `in` and `out`.
         name: path of the kernel, for the audit.
+        dtype: in which the float model convolves. If it is bfloat16, accelerators use it for
+            dequantized operands and for gradients.
 
     Returns:
         ``[batch, height', width', out]`` in float32, or the dtype of two plain arrays.
@@ -60,7 +69,7 @@ def convolve(
             f"{channels} channels."
         )
     run = functools.partial(_convolve, stride=stride, padding=padding, groups=groups)
-    return convolve_by(run, x, kernel, groups=groups, name=name)
+    return convolve_by(run, x, kernel, groups=groups, name=name, dtype=dtype)
 
 
 def convolve_by(

@@ -118,6 +118,9 @@ class TranslationConfig:
     optimizer: OptimizerConfig = field(default_factory=OptimizerConfig)
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
+    precision: Literal["float32", "bfloat16"] = "float32"
+    """Precision of matmuls and activations in training and validation. Weights, the loss and the
+    saved model's translations stay in float32."""
     beam: int = 4
     """Beam width for the final evaluation, which also reports greedy decoding."""
     seed: int = 0

@@ -79,7 +79,7 @@ def beam_search(
         log_probabilities=jnp.broadcast_to(jnp.where(first, 0.0, IMPOSSIBLE), (batch, beam)),
         ended=jnp.zeros((batch, beam), bool),
         last=jnp.full((batch, beam), START, jnp.int32),
-        cache=empty_cache(model.config, batch * beam, max_length),
+        cache=empty_cache(model.config, batch * beam, max_length, model.dtype),
     )
 
     def advance(state: _State) -> _State:

@@ -19,7 +19,9 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.typing import DTypeLike
 
+from ...core.layers.mixed_precision import cast, widen
 from ..networks import EPSILON, Attention, EncoderLayer, FeedForward, KeysValues
 from .byte_pairs import PAD, START
 from .config import TransformerConfig
@@ -39,15 +41,16 @@ class DecoderLayer(nn.Module):
     """Causal self-attention, cross-attention, and a feed-forward network."""
 
     config: TransformerConfig
+    dtype: DTypeLike | None = None  # of matmuls and activations
 
     def setup(self):
         """See `flax.linen.Module.setup`."""
         config = self.config
-        self.attention = Attention(config.size, config.heads)
-        self.source_attention = Attention(config.size, config.heads)
-        self.feed_forward = FeedForward(config.size, config.hidden, nn.relu)
+        self.attention = Attention(config.size, config.heads, self.dtype)
+        self.source_attention = Attention(config.size, config.heads, self.dtype)
+        self.feed_forward = FeedForward(config.size, config.hidden, nn.relu, self.dtype)
         self.attention_norm, self.source_norm, self.output_norm = (
-            nn.LayerNorm(epsilon=EPSILON) for _ in range(3)
+            nn.LayerNorm(epsilon=EPSILON, dtype=self.dtype) for _ in range(3)
         )
         self.drop = nn.Dropout(config.dropout)
 
@@ -99,6 +102,9 @@ class DecoderLayer(nn.Module):
 class Transformer(nn.Module):
     """Logits of each token of a translation, from the source and the tokens before it.
 
+    With a `dtype` such as ``jnp.bfloat16``, matmuls and activations use that precision. Parameters,
+    the softmax, the statistics of layer normalization and the logits stay in float32.
+
     Example:
         >>> from gossamer.language.translation.config import TransformerConfig
         >>> from gossamer.language.translation.transformer import Transformer
@@ -111,6 +117,7 @@ class Transformer(nn.Module):
 
     config: TransformerConfig  # sizes and regularization
     vocabulary_size: int  # number of tokens of both languages together
+    dtype: DTypeLike | None = None
 
     def setup(self):
         """See `flax.linen.Module.setup`."""
@@ -118,10 +125,12 @@ class Transformer(nn.Module):
         initial = nn.initializers.normal(config.size**-0.5)
         self.tokens = self.param("tokens", initial, (self.vocabulary_size, config.size))
         self.encoder = [
-            EncoderLayer(config.size, config.heads, config.hidden, config.dropout, nn.relu)
+            EncoderLayer(
+                config.size, config.heads, config.hidden, config.dropout, nn.relu, dtype=self.dtype
+            )
             for _ in range(config.layers)
         ]
-        self.decoder = [DecoderLayer(config) for _ in range(config.layers)]
+        self.decoder = [DecoderLayer(config, self.dtype) for _ in range(config.layers)]
         self.drop = nn.Dropout(config.dropout)
 
     def __call__(
@@ -164,7 +173,8 @@ class Transformer(nn.Module):
         Args:
             tokens: [batch, Q] int, `START` the first of a text.
             memory: result of `read`.
-            cache: earlier keys and values, see `empty_cache`; None at the beginning of a text.
+            cache: earlier keys and values, from `empty_cache` with this model's `dtype`; None at
+                the beginning of a text.
             position: where in the text `tokens` begin.
             deterministic: turns dropout off.
 
@@ -179,7 +189,7 @@ class Transformer(nn.Module):
                 x, memory.layers[number], memory.valid, old, position, deterministic=deterministic
             )
             caches.append(new)
-        return x @ self.tokens.T, tuple(caches)
+        return widen(x @ cast(self.tokens, self.dtype).T), tuple(caches)
 
     def _embed(
         self, tokens: jax.Array, position: jax.Array | int, deterministic: bool
@@ -191,7 +201,8 @@ class Transformer(nn.Module):
         size = self.config.size
         x = self.tokens[tokens] * size**0.5
         places = sinusoids(position + jnp.arange(tokens.shape[-1]), size)
-        return self.drop(x + jnp.broadcast_to(places, x.shape), deterministic=deterministic)
+        x = cast(x + jnp.broadcast_to(places, x.shape), self.dtype)
+        return self.drop(x, deterministic=deterministic)
 
 
 def sinusoids(positions: jax.Array, size: int) -> jax.Array:
@@ -204,7 +215,9 @@ def sinusoids(positions: jax.Array, size: int) -> jax.Array:
     return jnp.concatenate([jnp.sin(angles), jnp.cos(angles)], axis=-1)
 
 
-def empty_cache(config: TransformerConfig, batch: int, length: int) -> Cache:
+def empty_cache(
+    config: TransformerConfig, batch: int, length: int, dtype: DTypeLike | None = None
+) -> Cache:
     """Room for `length` tokens of `batch` translations."""
-    zeros = jnp.zeros((batch, length, config.heads, config.size // config.heads))
+    zeros = jnp.zeros((batch, length, config.heads, config.size // config.heads), dtype)
     return tuple(KeysValues(zeros, zeros) for _ in range(config.layers))

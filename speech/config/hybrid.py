@@ -131,6 +131,9 @@ class HybridRun:
     reused, except that the sizes are ignored if `--model.encoder` selects a Whisper encoder that
     the run lacks. Also accepts an export or the bundled `english`; these may be quantized, and keep
     their vocabulary."""
+    precision: Literal["float32", "bfloat16"] = "float32"
+    """Precision of matmuls and activations in training. Weights, LSTM states, losses and inference
+    stay in float32."""
     quantize: PolicyName | None = None
     """Quantization policy for quantization-aware training (QAT), which starts after calibration.
     Requires `--model`, except for `int4_pact` and the `int4_bac` policies."""

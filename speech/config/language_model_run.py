@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import tyro
 
@@ -37,6 +37,9 @@ class LanguageModelRun:
     start_from: Annotated[str | None, spellings.MODEL] = None
     """Finished float run (folder or packed model file) to initialize from. It must have the same
     layer sizes and labels."""
+    precision: Literal["float32", "bfloat16"] = "float32"
+    """Precision of matmuls and activations in training. Weights, LSTM states, losses and inference
+    stay in float32."""
     quantize: PolicyName | None = None
     """Quantization policy for quantization-aware training (QAT), which starts after calibration.
     Works best from a trained `--model`. Pass `--optimizer.steps 0` to calibrate without

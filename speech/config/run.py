@@ -321,8 +321,8 @@ class SpeechConfig:
     """Trained model to initialize from, including its character set and layer sizes: `prompts`
     (bundled), a finished run folder or a packed model file. Defaults to random initialization."""
     precision: Literal["float32", "bfloat16"] = "float32"
-    """Precision of weight matmuls in training; accumulation, gates, softmax, the loss recursions
-    and inference always use float32."""
+    """Precision of matmuls and activations in training. Weights, LSTM states, losses and inference
+    stay in float32."""
     quantize: PolicyName | None = None
     """Quantization policy for quantization-aware training (QAT), which starts after calibration.
     Works best from a trained `--model`."""

@@ -26,7 +26,9 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.typing import DTypeLike
 
+from ...core.layers.mixed_precision import widen
 from ...core.quantization.policy import Policy
 from ..config.hybrid import AcousticModelConfig
 from ..features.mel import stack_frames
@@ -48,6 +50,8 @@ class AcousticModel(nn.Module):
         num_pdfs: number of classes (tied states); the papers have 32,000.
         policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
             4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
+        dtype: precision of matmuls and activations, such as ``jnp.bfloat16``; by default that of
+            the inputs and parameters. Parameters, LSTM states and all outputs stay in float32.
 
     Example:
         >>> from gossamer.speech import AcousticModel, AcousticModelConfig
@@ -61,6 +65,7 @@ class AcousticModel(nn.Module):
     config: AcousticModelConfig
     num_pdfs: int
     policy: Policy | None = None
+    dtype: DTypeLike | None = None
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""
@@ -76,12 +81,13 @@ class AcousticModel(nn.Module):
                 dropconnect=config.dropconnect,
                 policy=self.policy,
                 returns_codes=layer < config.layers,
+                dtype=self.dtype,
                 name=f"encoder_{layer}",
             )
             for layer in range(1, config.layers + 1)
         ]
-        self.bottleneck = Dense(config.frames_per_step * config.bottleneck, self.policy)
-        self.states = Dense(self.num_pdfs, self.policy)
+        self.bottleneck = Dense(config.frames_per_step * config.bottleneck, self.policy, self.dtype)
+        self.states = Dense(self.num_pdfs, self.policy, self.dtype)
 
     def __call__(
         self, features: jax.Array, paddings: jax.Array, *, deterministic: bool = True
@@ -105,7 +111,7 @@ class AcousticModel(nn.Module):
             hidden = quantize_before_dropout(self.policy, next_layer, hidden)
             hidden = layers.dropout(self, hidden, self.config.dropout, deterministic=deterministic)
         parts = self.bottleneck(hidden).reshape(len(features), -1, self.config.bottleneck)
-        return self.states(parts[:, : features.shape[1]])
+        return widen(self.states(parts[:, : features.shape[1]]))
 
     def survey(self, features: jax.Array, paddings: jax.Array) -> None:
         """Runs the network on a batch, so that every site of quantization can be calibrated."""

@@ -21,7 +21,9 @@ from typing import ClassVar
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
+from jax.typing import DTypeLike
 
+from ...core.layers.mixed_precision import widen
 from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ..config.language_model import LanguageModelConfig
@@ -45,6 +47,8 @@ class LanguageModel(nn.Module):
         vocabulary_size: number of labels, the blank (index 0) included.
         policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
             4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
+        dtype: precision of matmuls and activations, such as ``jnp.bfloat16``; by default that of
+            the inputs and parameters. Parameters, LSTM states and all outputs stay in float32.
 
     Example:
         >>> from gossamer.speech import LanguageModel, LanguageModelConfig
@@ -58,6 +62,7 @@ class LanguageModel(nn.Module):
     config: LanguageModelConfig
     vocabulary_size: int
     policy: Policy | None = None
+    dtype: DTypeLike | None = None
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""
@@ -66,18 +71,19 @@ class LanguageModel(nn.Module):
         """See `flax.linen.Module.setup`."""
         layers.check_policy(self.policy)
         config = self.config
-        self.embedding = Embedding(self.vocabulary_size, config.embedding_size)
+        self.embedding = Embedding(self.vocabulary_size, config.embedding_size, self.dtype)
         self.lstm_layers = [
             LSTM(
                 config.size,
                 policy=self.policy,
                 # Quantized hidden states pass only from one LSTM to the next.
                 returns_codes=layer < config.layers,
+                dtype=self.dtype,
                 name=f"layer_{layer}",
             )
             for layer in range(1, config.layers + 1)
         ]
-        self.output = Dense(self.vocabulary_size, self.policy)
+        self.output = Dense(self.vocabulary_size, self.policy, self.dtype)
 
     def __call__(self, labels: jax.Array, *, deterministic: bool = True) -> jax.Array:
         """Runs over whole sequences.
@@ -96,7 +102,7 @@ class LanguageModel(nn.Module):
             # A fixed clipping threshold holds only before dropout has scaled the values up.
             hidden = quantize_before_dropout(self.policy, next_layer, hidden)
             hidden = layers.dropout(self, hidden, self.config.dropout, deterministic=deterministic)
-        return self.output(hidden)
+        return widen(self.output(hidden))
 
     def survey(self, labels: jax.Array) -> None:
         """Runs every layer on ``[batch, U]`` labels, to calibrate the activation quantizers."""
@@ -118,7 +124,7 @@ class LanguageModel(nn.Module):
             # A decoder keeps [batch, size] to select rows; the layer needs an axis of 1 direction.
             hidden, (h, c) = lstm.step(hidden, (h[None], c[None]))
             states.append((h[0], c[0]))
-        return self.output(hidden), tuple(states)
+        return widen(self.output(hidden)), tuple(states)
 
     def initial_state(self, batch: int) -> State:
         """The state before the start symbol."""

@@ -11,11 +11,13 @@ import math
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
+from jax.typing import DTypeLike
 
+from ...core.layers.mixed_precision import add_bias, cast, multiply
 from ...core.quantization.in_layers.sites import check_weight, quantize_site, site_name
 from ...core.quantization.modules.named_policies import needs_tracing
 from ...core.quantization.policy import Policy
-from ...core.quantization.tensor import Quantized, Tensor, dequantize, matmul, take
+from ...core.quantization.tensor import Quantized, Tensor, dequantize, take
 
 
 class Dense(nn.Module):
@@ -24,10 +26,12 @@ class Dense(nn.Module):
     Attributes:
         features: size of the outputs.
         policy: rules for the site "input".
+        dtype: precision of the matmul and the outputs; see `mixed_precision`.
     """
 
     features: int
     policy: Policy | None = None
+    dtype: DTypeLike | None = None
 
     @nn.compact
     def __call__(self, x: Tensor) -> jax.Array:
@@ -38,8 +42,8 @@ class Dense(nn.Module):
         # Raises if the policy quantizes this weight, but it has arrived in float.
         check_weight(self, self.policy, "kernel", kernel)
         bias = self.param("bias", nn.initializers.zeros, (self.features,))
-        product = matmul(x, kernel, name=site_name(self, "kernel"))
-        return product + bias.reshape((1,) * (product.ndim - 1) + (-1,))
+        product = multiply(x, kernel, self.dtype, name=site_name(self, "kernel"))
+        return add_bias(product, bias, self.dtype)
 
 
 class Embedding(nn.Module):
@@ -48,10 +52,12 @@ class Embedding(nn.Module):
     Attributes:
         number: of symbols.
         features: size of a vector.
+        dtype: precision of float vectors.
     """
 
     number: int
     features: int
+    dtype: DTypeLike | None = None
 
     @nn.compact
     def __call__(self, indices: jax.Array) -> Tensor:
@@ -61,7 +67,8 @@ class Embedding(nn.Module):
         if isinstance(embedding, Quantized) and embedding.scale.size > 1:
             # The next layer's integer matmul needs a single scale for its whole input.
             embedding = dequantize(embedding)
-        return take(embedding, indices, name=site_name(self, "embedding"))
+        # The cast follows the lookup, so that the table's gradient is summed in float32.
+        return cast(take(embedding, indices, name=site_name(self, "embedding")), self.dtype)
 
 
 class LookAhead(nn.Module):
@@ -69,6 +76,7 @@ class LookAhead(nn.Module):
 
     Attributes:
         frames: look-ahead in frames; their weights are initialized to zero.
+        dtype: precision of the outputs.
 
     References:
         Wang et al., Lookahead convolution layer for unidirectional recurrent neural networks,
@@ -76,6 +84,7 @@ class LookAhead(nn.Module):
     """
 
     frames: int
+    dtype: DTypeLike | None = None
 
     @nn.compact
     def __call__(self, x: jax.Array, past: jax.Array, *, is_last: bool) -> tuple[jax.Array, ...]:
@@ -103,7 +112,7 @@ class LookAhead(nn.Module):
         weighted_frames = (
             weights[None, [k]] * x[:, k : k + num_ready] for k in range(self.frames + 1)
         )
-        return sum(weighted_frames, start=x[:, :num_ready]), waiting
+        return cast(sum(weighted_frames, start=x[:, :num_ready]), self.dtype), waiting
 
 
 def check_policy(policy: Policy | None) -> None:

@@ -20,10 +20,18 @@ from collections.abc import Callable
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
+from jax.typing import DTypeLike
 
 from ...core.jax_tools import varying
 from ...core.layers import native_recurrence
-from ...core.layers.recurrence import LSTMState, flip_second, lstm_scan, quantize_frames
+from ...core.layers.mixed_precision import add_bias, cast, multiply, widen
+from ...core.layers.recurrence import (
+    LSTMState,
+    flip_second,
+    lstm_scan,
+    output_dtype,
+    quantize_frames,
+)
 from ...core.quantization.in_layers.sites import (
     calibrate_site,
     check_weight,
@@ -34,7 +42,7 @@ from ...core.quantization.in_layers.sites import (
 from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
 from ...core.quantization.quantizer import Params, Quantizer
-from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
+from ...core.quantization.tensor import Quantized, Tensor, map_codes, select
 from .bound_aware import shares_codes
 from .layers import dropout, zero_padding
 
@@ -49,6 +57,7 @@ class LSTM(nn.Module):
         policy: rules for the sites "input" (unless codes come in) and "hidden".
         returns_codes: return hidden states as codes for the next layer, if "hidden" is quantized;
             the last layer of a stack returns float values.
+        dtype: precision of the matmuls and the outputs; the gates and the state stay in float32.
     """
 
     size: int
@@ -56,6 +65,7 @@ class LSTM(nn.Module):
     dropconnect: float = 0.0
     policy: Policy | None = None
     returns_codes: bool = False
+    dtype: DTypeLike | None = None
 
     def setup(self):
         """See `flax.linen.Module.setup`."""
@@ -89,22 +99,24 @@ class LSTM(nn.Module):
         if paddings is None:
             paddings = jnp.zeros((batch, num_frames))
         inputs = quantize_site(self, self.policy, "input", inputs)
-        projected = _project(inputs, kernel, site_name(self, "kernel")) + bias[None, None]
+        projected = _project(inputs, kernel, self.dtype, site_name(self, "kernel"))
+        projected = add_bias(projected, bias, self.dtype)
         if state is None:
             zeros = jnp.zeros((self.directions, batch, self.size), projected.dtype)
             state = (zeros, zeros)
+        state = widen(state[0]), widen(state[1])
         # The hidden state's quantizer and clipping thresholds; (None, {}) if it stays in float.
         quantizer, clips = site_quantizer(self, self.policy, "hidden", state[0])
         name = site_name(self, "recurrent")
         lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
         # Under `shard_map`, a scan's operands must be typed as varying over the same mesh axes.
         operands = varying.alike(projected, recurrent, lengths, state, clips)
-        scan = functools.partial(_scan, quantizer=quantizer, name=name)
+        scan = functools.partial(_scan, quantizer=quantizer, dtype=self.dtype, name=name)
         # The native kernel is for training on a CPU, and supports only some dtypes and quantizers.
         if deterministic or not native_recurrence.suits(recurrent, state, clips, quantizer):
             hidden, last = scan(*operands)
         else:
-            native = functools.partial(native_recurrence.run, quantizer=quantizer)
+            native = functools.partial(_run_natively, quantizer=quantizer)
             hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
         # A quantizer expects one step's state [directions, batch, size]. Here each frame of each
         # recording is such a step, with a batch of 1.
@@ -113,7 +125,7 @@ class LSTM(nn.Module):
         calibrate_site(self, self.policy, "hidden", _flatten_frames(frames))
         if quantizer is not None and self.returns_codes and shares_codes(self.policy):
             return _quantize_outputs(frames, quantizer, clips, paddings, hidden.shape), last
-        return zero_padding(_merge(hidden), paddings), last
+        return zero_padding(cast(_merge(hidden), self.dtype), paddings), last
 
     def step(self, inputs: Tensor, state: LSTMState) -> tuple[Tensor, LSTMState]:
         """Advances a unidirectional layer by one frame.
@@ -150,7 +162,7 @@ class LSTM(nn.Module):
         )
 
 
-def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
+def _project(inputs: Tensor, kernel: Tensor, dtype: DTypeLike | None, name: str) -> jax.Array:
     """``x W_x`` for all frames and directions, ``[batch, time, directions, 4 size]``.
 
     `inputs` are ``[batch, time, in]`` and `kernel` ``[directions, in, 4 size]``, each float or
@@ -159,7 +171,9 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
     """
     directions, _, num_columns = kernel.shape
     if isinstance(kernel, Quantized) and isinstance(kernel.codes, PackedCodes):
-        products = [matmul(inputs, select(kernel, i), name=name) for i in range(directions)]
+        products = [
+            multiply(inputs, select(kernel, i), dtype, name=name) for i in range(directions)
+        ]
         return jnp.stack(products, axis=2)
 
     def side_by_side(matrices: jax.Array) -> jax.Array:
@@ -171,11 +185,19 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
     if isinstance(joined, Quantized) and joined.scale.ndim:
         scale = jnp.broadcast_to(joined.scale, (directions, joined.scale.shape[-2], num_columns))
         joined = joined.replace(joined.codes, side_by_side(scale))
-    product = matmul(inputs, joined, name=name)
+    product = multiply(inputs, joined, dtype, name=name)
     return product.reshape(*inputs.shape[:2], directions, num_columns)
 
 
-def _scan(projected, recurrent, lengths, state, clips, *, quantizer, name):
+def _run_natively(projected, recurrent, lengths, state, clips, *, quantizer):
+    """Returns what `_scan` does, from the CPU's kernel, which computes in float32."""
+    hidden, last_state = native_recurrence.run(
+        widen(projected), recurrent, lengths, state, clips, quantizer
+    )
+    return hidden.astype(output_dtype(projected, state, quantizer)), last_state
+
+
+def _scan(projected, recurrent, lengths, state, clips, *, quantizer, dtype, name):
     """Returns the hidden states ``[batch, time, directions, size]`` and the last state.
 
     `projected` is ``x W_x + b``, ``[batch, time, directions, 4 size]``. The second direction runs
@@ -184,6 +206,7 @@ def _scan(projected, recurrent, lengths, state, clips, *, quantizer, name):
     """
     flipped = flip_second(projected, lengths)
     time_major = jnp.moveaxis(flipped, 0, 2)  # [time, directions, batch, 4 size]
+    recurrent = cast(recurrent, dtype)
     hidden, last_state = lstm_scan(time_major, recurrent, state, clips, quantizer, name)
     batch_major = jnp.moveaxis(hidden, 2, 0)  # [batch, time, directions, size]
     return flip_second(batch_major, lengths), last_state

@@ -24,8 +24,10 @@ from typing import ClassVar, NamedTuple
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
+from jax.typing import DTypeLike
 
 from ...core.jax_tools.accelerators import unfused
+from ...core.layers.mixed_precision import cast, widen
 from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, map_codes
@@ -57,6 +59,8 @@ class Transducer(nn.Module):
         vocabulary_size: number of labels, the blank (index 0) included.
         policy: set by `quantize`, which quantizes the weights too; leave it out. For the papers'
             4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
+        dtype: precision of matmuls and activations, such as ``jnp.bfloat16``; by default that of
+            the inputs and parameters. Parameters, LSTM states and all outputs stay in float32.
 
     Example:
         >>> from gossamer.speech import Transducer, TransducerConfig
@@ -71,6 +75,7 @@ class Transducer(nn.Module):
     config: TransducerConfig
     vocabulary_size: int
     policy: Policy | None = None
+    dtype: DTypeLike | None = None
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""
@@ -87,6 +92,7 @@ class Transducer(nn.Module):
                 policy=self.policy,
                 # Quantized codes pass only from one LSTM straight to the next.
                 returns_codes=layer < config.encoder_layers and not config.lookahead,
+                dtype=self.dtype,
                 name=f"encoder_{layer}",
             )
             for layer in range(1, config.encoder_layers + 1)
@@ -99,18 +105,21 @@ class Transducer(nn.Module):
                 "whose sums have no bound; choose int4_pact or int4_paper."
             )
         self.lookaheads = [
-            layers.LookAhead(config.lookahead, name=f"lookahead_{layer}")
+            layers.LookAhead(config.lookahead, self.dtype, name=f"lookahead_{layer}")
             for layer in range(1, config.encoder_layers + 1)
             if config.lookahead
         ]
-        self.encoder_projection = Dense(config.joiner_size, self.policy)
-        self.embedding = Embedding(self.vocabulary_size, config.embedding_size)
+        self.encoder_projection = Dense(config.joiner_size, self.policy, self.dtype)
+        self.embedding = Embedding(self.vocabulary_size, config.embedding_size, self.dtype)
         self.predictor = LSTM(
-            config.predictor_size, dropconnect=config.dropconnect, policy=self.policy
+            config.predictor_size,
+            dropconnect=config.dropconnect,
+            policy=self.policy,
+            dtype=self.dtype,
         )
-        self.predictor_projection = Dense(config.joiner_size, self.policy)
-        self.output = Dense(self.vocabulary_size, self.policy)
-        self.ctc_output = Dense(self.vocabulary_size, self.policy)
+        self.predictor_projection = Dense(config.joiner_size, self.policy, self.dtype)
+        self.output = Dense(self.vocabulary_size, self.policy, self.dtype)
+        self.ctc_output = Dense(self.vocabulary_size, self.policy, self.dtype)
 
     def __call__(
         self, features: jax.Array, paddings: jax.Array, labels: jax.Array
@@ -224,7 +233,7 @@ class Transducer(nn.Module):
             hidden = quantize_before_dropout(self.policy, next_layers[layer], hidden)
             hidden = self._dropout(hidden, deterministic)
         state = EncoderState(tuple(last_states), tuple(lookahead_buffers))
-        return _force_row_major_on_gpu(self.encoder_projection(hidden)), paddings, state
+        return _force_row_major_on_gpu(widen(self.encoder_projection(hidden))), paddings, state
 
     def predict(self, labels: jax.Array, *, deterministic: bool = True) -> jax.Array:
         """Runs the predictor over whole label sequences.
@@ -241,7 +250,7 @@ class Transducer(nn.Module):
         embedded = layers.dropout(self, embedded, rate, deterministic=deterministic, by_vector=True)
         hidden, _ = self.predictor(embedded, deterministic=deterministic)
         return _force_row_major_on_gpu(
-            self.predictor_projection(self._dropout(hidden, deterministic))
+            widen(self.predictor_projection(self._dropout(hidden, deterministic)))
         )
 
     def _dropout(self, x: Tensor, deterministic: bool) -> Tensor:
@@ -260,7 +269,7 @@ class Transducer(nn.Module):
         # A decoder keeps [batch, size] to select rows; the layer needs an axis of 1 direction.
         layer_state = (state[0][None], state[1][None])
         output, (hidden, cell) = self.predictor.step(self.embedding(tokens), layer_state)
-        return self.predictor_projection(output), (hidden[0], cell[0])
+        return widen(self.predictor_projection(output)), (hidden[0], cell[0])
 
     def initial_state(self, batch: int) -> LSTMState:
         """The predictor's state before the start symbol, each ``[batch, predictor_size]``."""
@@ -274,13 +283,13 @@ class Transducer(nn.Module):
         else:
             joint = encoded + predicted
         # `unfused` changes no value; XLA fails on a GPU if it fuses this reshape into the matmul.
-        rows = unfused(jnp.tanh(joint).reshape(-1, joint.shape[-1]))
-        logits = self.output(rows)
+        rows = unfused(cast(jnp.tanh(joint), self.dtype).reshape(-1, joint.shape[-1]))
+        logits = widen(self.output(rows))
         return logits.reshape(*joint.shape[:-1], logits.shape[-1])
 
     def connect(self, encoded: jax.Array) -> jax.Array:
         """Logits of the auxiliary CTC loss, ``[..., joiner] -> [..., vocabulary]``."""
-        return self.ctc_output(jnp.tanh(encoded))
+        return widen(self.ctc_output(jnp.tanh(encoded)))
 
 
 def _force_row_major_on_gpu(x: jax.Array) -> jax.Array:

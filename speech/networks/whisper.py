@@ -19,9 +19,11 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.typing import DTypeLike
 from safetensors.numpy import load_file
 
 from ...core.layers import attention, torch_layers
+from ...core.layers.mixed_precision import widen
 from ...core.models import hub
 from ...core.quantization.policy import Policy
 from ..config.hybrid import AcousticModelConfig, Encoder
@@ -41,11 +43,14 @@ class WhisperModel(nn.Module):
         config: which encoder, and its dropout.
         num_pdfs: number of tied states.
         policy: set by `quantize`, which quantizes the weights too; leave it out.
+        dtype: precision of matmuls and of the activations within a layer. Parameters, residual
+            sums and logits stay in float32.
     """
 
     config: AcousticModelConfig
     num_pdfs: int
     policy: Policy | None = None
+    dtype: DTypeLike | None = None
 
     named_policies: ClassVar[Mapping[str, Policy]] = TRANSFORMER_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""
@@ -68,7 +73,8 @@ class WhisperModel(nn.Module):
         drop = nn.Dropout(self.config.dropout, deterministic=deterministic)
 
         def dense(name: str, x: jax.Array) -> jax.Array:
-            return Dense(4 * size if name.startswith("expand") else size, self.policy, name=name)(x)
+            outputs = 4 * size if name.startswith("expand") else size
+            return Dense(outputs, self.policy, self.dtype, name=name)(x)
 
         def norm(name: str, x: jax.Array) -> jax.Array:
             return nn.LayerNorm(epsilon=EPSILON, name=name)(x)
@@ -80,7 +86,7 @@ class WhisperModel(nn.Module):
         x = zero_padding(x + sinusoids(x.shape[1], size)[None], paddings)
         heads = functools.partial(attend, paddings=paddings)
         x = encoder_layers(x, number, dense=dense, norm=norm, attend=heads, gelu=_gelu, drop=drop)
-        return Dense(self.num_pdfs, self.policy, name="states")(x)
+        return widen(Dense(self.num_pdfs, self.policy, self.dtype, name="states")(x))
 
     def survey(self, features: jax.Array, paddings: jax.Array) -> None:
         """Runs the network on a batch, so that every site of quantization can be calibrated."""

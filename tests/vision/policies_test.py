@@ -116,8 +116,6 @@ def test_deployed_codes_give_the_same_bits(state):
 def test_names_and_options_that_do_not_exist_are_refused():
     with pytest.raises(ValueError, match="one of int4, int4_max, int8, got 'x'"):
         models.create("resnet18", policy="x")
-    with pytest.raises(ValueError, match="`dtype` must be float32 where `policy` quantizes"):
-        models.create("resnet18", dtype="bfloat16", policy="int4")
 
 
 def draw_small():
@@ -141,6 +139,30 @@ def test_a_network_that_is_created_with_a_policy_quantizes_its_weights():
     expected = jax.jit(in_float.apply)(jax.tree.map_with_path(in_two_bits, variables), images)
     # Sums of some hundred float32 products, layer after layer.
     np.testing.assert_allclose(jax.jit(network.apply)(variables, images), expected, atol=1e-4)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("options", [{}, {"activation_bits": 32}, {"keep": "conv1/kernel"}])
+def test_a_quantized_network_computes_in_bfloat16(options):
+    in_float, variables, _ = draw_small()
+    images = draw(64, 8, 8, 3)
+    in_bfloat16 = models.create("resnet6", width=0.125, dtype=jnp.bfloat16)
+    single, half = (gossamer.quantize(x, "int8", **options) for x in (in_float, in_bfloat16))
+    variables = jax.jit(half.from_float)(variables, images)
+
+    def run(network):
+        def loss(params):
+            logits = network.apply(variables | {"params": params}, images)
+            return -jax.nn.log_softmax(logits)[:, 0].mean(), logits
+
+        return jax.jit(jax.grad(loss, has_aux=True))(variables["params"])
+
+    found, expected = run(half), run(single)
+    assert {x.dtype.name for x in jax.tree.leaves((variables, found))} == {"float32"}
+    # Some ten roundings of 2**-9. Where one moves a ReLU's input across zero, a gradient jumps.
+    for ours, reference, tolerance in zip(found, expected, (0.1, 0.02), strict=True):
+        error = optax.tree.norm(optax.tree.sub(ours, reference)) / optax.tree.norm(reference)
+        assert 0 < error < tolerance
 
 
 @pytest.mark.release

@@ -5,9 +5,11 @@ import dataclasses
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 import pytest
 from scipy import special
 
+from gossamer.core.jax_tools.jaxprs import walk
 from gossamer.language.translation.byte_pairs import START
 from gossamer.language.translation.config import PRESETS, TransformerConfig
 from gossamer.language.translation.transformer import Transformer, empty_cache, sinusoids
@@ -102,6 +104,26 @@ def test_the_cache_changes_nothing(params):
     for position in range(4):
         logits, cache = step(earlier[:, position, None], cache, position)
         np.testing.assert_allclose(logits[:, 0], whole[:, position], rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.release
+def test_bfloat16_leaves_logits_and_gradients_in_float32_and_close(params):
+    def run(model):
+        def loss(params):
+            logits = model.apply({"params": params}, SOURCE, TARGET)
+            return optax.softmax_cross_entropy_with_integer_labels(logits, TARGET).mean(), logits
+
+        return jax.jit(jax.grad(loss, has_aux=True))(params)
+
+    half = Transformer(CONFIG, 9, dtype=jnp.bfloat16)
+    found, expected = run(half), run(MODEL)
+    assert {x.dtype.name for x in jax.tree.leaves(found)} == {"float32"}
+    for ours, reference in zip(found, expected, strict=True):
+        error = optax.tree.norm(optax.tree.sub(ours, reference)) / optax.tree.norm(reference)
+        assert 0 < error < 0.1  # a hundred roundings of 2**-9, in sums of only eight terms
+    jaxpr = jax.make_jaxpr(half.apply)({"params": params}, SOURCE, TARGET).jaxpr
+    matmuls = [x for x in walk(jaxpr) if x.primitive.name == "dot_general"]
+    assert {x.aval.dtype.name for matmul in matmuls for x in matmul.invars} == {"bfloat16"}
 
 
 @pytest.mark.release

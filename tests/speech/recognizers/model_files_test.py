@@ -92,6 +92,21 @@ def test_a_saved_model_returns_with_its_outputs(policy, corpus, inputs, floats, 
     assert speech.load(tmp_path / "mine").sample_rate == 8000
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", [None, pytest.param("int4_bac", marks=pytest.mark.release)])
+def test_a_model_in_bfloat16_is_saved_as_the_same_model_in_float32(
+    policy, corpus, inputs, floats, tmp_path
+):
+    model, variables = make_model(corpus, inputs, policy) if policy else floats
+    in_bfloat16 = speech.Transducer(CONFIG, len(corpus.vocabulary), dtype="bfloat16")
+    in_bfloat16 = gossamer.quantize(in_bfloat16, policy) if policy else in_bfloat16
+    speech.save(tmp_path / "single", model, variables, corpus)
+    speech.save(tmp_path / "half", in_bfloat16, variables, corpus)
+    single, half = (speech.load_trainable(tmp_path / name) for name in ("single", "half"))
+    assert half.model == single.model
+    jax.tree.map(np.testing.assert_array_equal, half.variables, single.variables)
+
+
 @pytest.mark.release
 def test_a_language_model_is_saved_in_four_bits_for_fusion(corpus, inputs, floats, tmp_path):
     config = speech.LanguageModelConfig(size=8, embedding_size=8)

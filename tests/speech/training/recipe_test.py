@@ -230,12 +230,12 @@ def test_initialization_trains_the_encoder_by_the_auxiliary_loss_alone(params, k
 @pytest.mark.release
 def test_bfloat16_products_barely_change_loss_and_gradients(params, key):
     batch = make_batch(0)
-    half = dataclasses.replace(CONFIG, precision="bfloat16")
+    half = NETWORK.clone(dtype=jnp.bfloat16)
     ((loss, _), gradients), ((expected, _), reference) = (
-        jax.jit(jax.value_and_grad(recipe.loss_function(config, NETWORK), has_aux=True))(
+        jax.jit(jax.value_and_grad(recipe.loss_function(CONFIG, model), has_aux=True))(
             params, batch, key
         )
-        for config in (half, CONFIG)
+        for model in (half, NETWORK)
     )
     assert loss != expected
     assert float(loss) == pytest.approx(float(expected), rel=0.01)
