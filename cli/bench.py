@@ -23,7 +23,7 @@ machine and all versions are stored in runs/bench/NAME-TIME.json (GOSSAMER_BENCH
 {names}
 
 examples:
-  gossamer bench lstm
+  gossamer bench gpu
   gossamer bench lstm --help
   gossamer bench study --networks resnet18 vgg19 --batches 1 16"""
 
@@ -55,9 +55,11 @@ def main(words: list[str]) -> int:
             if scripts
             else f"no benchmark {name!r}: an installed gossamer has the study alone; {ELSEWHERE}."
         )
+    command = [sys.executable, str(scripts[name].path), *options]
     if "-h" in options or "--help" in options:
-        command = [sys.executable, scripts[name].path, *options]
         return subprocess.run(command, env=_environment(scripts[name])).returncode
+    if name == "gpu":  # It writes its own record, and must get our signals to end its workers.
+        os.execve(sys.executable, command, _environment(scripts[name]))
     return _run(scripts[name], options)
 
 

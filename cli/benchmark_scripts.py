@@ -13,6 +13,7 @@ OWN = Path(__file__).parents[1] / "benchmarks"  # of a checkout; a wheel has non
 # Folders and modules that are no scripts.
 SHARED = (
     "_churn",
+    "_gpu",
     "_harness",
     "_links",
     "_programs",

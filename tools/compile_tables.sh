@@ -28,14 +28,9 @@ run learners/overlap_on_h100
 run learners/overlap_on_h100 --nodes 4
 run learners/overlap_on_h100 --nodes 4 --untied
 
-run quantization/step_on_h100
 run quantization/sharded_training --size 8B --jobs fsdp --axes auto
 run quantization/sharded_training --size 8B --jobs fsdp --axes explicit --methods w4a8 q4_0
 run quantization/sharded_training --size 8B --jobs lora tensor experts --methods w4a8 q4_0
 run quantization/sharded_training --size 1B --jobs tensor experts --axes auto --methods w4a8
 
-run devices/packed_on_gpus
-run devices/packed_on_gpus --gpus A100 --rows 8 --activation-bits 4
-run devices/packed_on_gpus --gpus A100 --rows 8 --activation-bits 32
 run devices/preset_memory
-run devices/paper_speed rnnt dblstm rnnt_int4_bac rnnt_w4a8 transformer_transforms resnet_transforms

@@ -46,11 +46,12 @@ def rnnt(
     frames: int = 210,
     quantization: str | None = None,
     preset: str = "2108.12074",
+    dtype: Any = None,
     **sizes: Any,
 ) -> Workload:
     """An RNN-T, by default that of arXiv:2108.12074; `sizes` replace fields of the preset."""
     config = dataclasses.replace(speech.TransducerConfig.preset(preset), **sizes)
-    model = _quantize(speech.Transducer(config, _SYMBOLS), quantization)
+    model = _quantize(speech.Transducer(config, _SYMBOLS, dtype=dtype), quantization)
     random = np.random.default_rng(0)
     batch = (
         random.standard_normal((rows, frames, 240), np.float32),
@@ -74,11 +75,12 @@ def dblstm(
     frames: int = 21,
     quantization: str | None = None,
     states: int = 32_000,
+    dtype: Any = None,
     **sizes: Any,
 ) -> Workload:
     """The DBLSTM of arXiv:2110.11199; `sizes` replace fields of its configuration."""
     config = dataclasses.replace(speech.AcousticModelConfig.preset("2110.11199"), **sizes)
-    model = _quantize(speech.AcousticModel(config, states), quantization)
+    model = _quantize(speech.AcousticModel(config, states, dtype=dtype), quantization)
     random = np.random.default_rng(0)
     batch = (
         random.standard_normal((rows, frames, 260), np.float32),

@@ -1,4 +1,4 @@
-"""Three of NVIDIA's GPUs, described well enough to compile for them and to count their kernels."""
+"""Some of NVIDIA's GPUs, described well enough to compile for them and to count their kernels."""
 
 import dataclasses
 from collections.abc import Mapping
@@ -67,4 +67,15 @@ H100 = Gpu(
     device_memory_size: 85000000000  l2_cache_size: 52428800
     shared_memory_per_block_optin: 232448  shared_memory_per_core: 233472""",
 )
-BY_NAME = {"T4": T4, "A100": A100, "H100": H100}
+L4 = Gpu(
+    "NVIDIA L4",
+    (8, 9),
+    300e9,
+    {"s8": 242e12, "bf16": 121e12, "f16": 121e12, "tf32": 60e12, "f32": 30.3e12},
+    """core_count: 58  fpus_per_core: 128  clock_rate_ghz: 2.04  threads_per_core_limit: 1536
+    device_memory_size: 23000000000  l2_cache_size: 50331648
+    shared_memory_per_block_optin: 101376  shared_memory_per_core: 102400""",
+)
+# The H100's processor, with faster memory.
+H200 = dataclasses.replace(H100, name="NVIDIA H200", bytes_per_second=4.8e12)
+BY_NAME = {"T4": T4, "A100": A100, "L4": L4, "H100": H100, "H200": H200}

@@ -87,7 +87,8 @@ def find_gpus(n: int, name: str = "H100") -> list[Any]:
 
 def kernels_of(name: str) -> contextlib.AbstractContextManager[Any]:
     """Leaves out the Pallas kernels for an older GPU, as gossamer does when it finds a real one."""
-    return mock.patch.dict(os.environ, {} if name == "H100" else {"GOSSAMER_PALLAS": "0"})
+    has_kernels = gpus.BY_NAME[name].capability >= (9, 0)
+    return mock.patch.dict(os.environ, {} if has_kernels else {"GOSSAMER_PALLAS": "0"})
 
 
 def check(program: Program, devices: list[Any], *, compiles: bool) -> str:

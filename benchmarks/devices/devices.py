@@ -8,8 +8,7 @@ simulated.  The difference is the largest relative one of any result, with produ
 precision.  The exit status is 1 if it exceeds a program's tolerance, or is NaN.  The rows
 `readme_...` are checks of `gossamer check`, on one device and at its default precision.
 Times are medians at the default precision.  The programs are small, so they show latency more than
-throughput.  After all programs, or after one of `codes_by_1_row` and `codes_by_32_rows`, a second
-table times large products with weights of 4 bits beside bfloat16.
+throughput; `gossamer bench gpu` times large ones.
 """
 
 import argparse
@@ -23,7 +22,6 @@ import numpy as np
 
 from gossamer.benchmarks import _programs
 from gossamer.benchmarks._harness import plain_errors, turns
-from gossamer.benchmarks._programs import packed_products
 from gossamer.benchmarks._programs.program import Program
 from gossamer.cli._devices import catalog, comparison
 from gossamer.cli._devices.check import Check
@@ -71,8 +69,6 @@ def main() -> None:
         except (NotImplementedError, jax.errors.JaxRuntimeError) as error:
             failed.append(name)
             print(f"  {str(error)[:500]}")
-    if any(name.startswith("codes_by_") for name in names):
-        packed_products.print_table(local_devices[0], options.turns)
     if failed:
         raise SystemExit(f"failed: {' '.join(failed)}")
 

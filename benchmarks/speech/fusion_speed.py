@@ -19,7 +19,6 @@ memory once, and its multiplications at the rate of our kernel on weights in the
 
 import argparse
 import collections
-import functools
 import math
 import os
 import re
@@ -129,24 +128,6 @@ def use_one_thread() -> None:
         raise ValueError("This benchmark needs the native kernels; reinstall with a C++ compiler.")
     os.environ["OMP_NUM_THREADS"] = "1"  # the native kernels read it at each call
     threadpoolctl.threadpool_limits(1)
-
-
-def time_against_int8(rounds: int) -> dict[str, float]:
-    """CPU seconds of the default search on `SAMPLES`: "ours", and ONNX Runtime's "int8"."""
-    use_one_thread()
-    guide, search = load_guide(), Search(BEAM)
-    steerings = [record(guide, audio.read(path, guide.sample_rate), search) for path in SAMPLES]
-    models = draw_models(len(guide.vocabulary))
-
-    def decode(networks: Networks) -> list[Timing]:
-        return [replay(guide, networks, x, search, time.process_time) for x in steerings]
-
-    runs: dict[str, Callable] = {
-        "ours": functools.partial(decode, fusion_networks.in_gossamer(models)),
-        "int8": functools.partial(decode, fusion_networks.in_onnx_runtime(models, int8=True)),
-    }
-    seconds = alternate(runs, rounds, clock=time.process_time)
-    return {name: statistics.median(x) for name, x in seconds.items()}
 
 
 def load_guide() -> Transcriber:

@@ -75,36 +75,16 @@ def sharded_training():
     yield f"{ratios('1B: experts auto', 'w4a8')[1]} for the mixture of experts"
 
 
-def step_on_h100():
-    results = read_results("quantization/step_on_h100")
-    float_ms = results["1 x 2048, 8192 tokens: float"]["ms"]
-    for figures in results.values():
-        times = f"{figures['ms']:.2f}", f"{figures['ms'] / float_ms:.2f}"
-        yield row(*times, str(figures["kernels"]), f"{figures['temporary_gb']:.2f}")
-
-
-def packed_on_gpus():
-    results = read_results("devices/packed_on_gpus")
-
-    def ratio(bits, gpu, batch):
-        return f"{results[f'size 4096, {bits}-bit activations: {gpu}, batch {batch}']['ratio']:.2f}"
-
-    for gpu in "T4", "A100", "H100":
-        yield row(gpu, *(ratio(8, gpu, batch) for batch in (1, 8, 64, 512, 4096)))
-    for bits in 4, 32:
-        yield f"{ratio(bits, 'A100', 8)} with `--activation-bits {bits}`"
-
-
 def preset_memory(preset, digits):
     gigabytes = read_results("devices/preset_memory")[f"8 H100s: {preset}"]["memory_gb"]
     yield f" {gigabytes:.{digits}f} GB"
 
 
-def paper_speed():
-    from gossamer.benchmarks.devices import paper_speed  # a wheel has no benchmarks
+def gpu_benchmark():
+    from gossamer.benchmarks._gpu import report  # a wheel has no benchmarks
 
-    for line in paper_speed.format_table(paper_speed.read_stored()).splitlines():
-        yield " ".join(line.split())
+    for line in report.format_tables(report.read(report.STORED)).splitlines():
+        yield " ".join(line.replace("**", "").split())
 
 
 @pytest.mark.parametrize(
@@ -113,9 +93,7 @@ def paper_speed():
         ("experiments/learners.md", step_costs),
         ("experiments/slow_links.md", overlap_on_h100),
         ("experiments/quantization.md", sharded_training),
-        ("experiments/quantization.md", step_on_h100),
-        ("experiments/quantization.md", packed_on_gpus),
-        ("experiments/performance.md", paper_speed),
+        ("experiments/performance.md", gpu_benchmark),
         ("papers/2108.12074.md", lambda: preset_memory("2108.12074-bac", digits=0)),
         ("hybrid.md", lambda: preset_memory("2110.11199-fixed-ring", digits=0)),
         ("vision.md", lambda: preset_memory("paper_imagenet", digits=1)),

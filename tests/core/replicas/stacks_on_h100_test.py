@@ -13,7 +13,7 @@ COUNT = """
 import json
 import jax
 from gossamer.benchmarks._harness import tour_steps
-from gossamer.benchmarks.devices.paper_speed import count_step
+from gossamer.benchmarks._gpu.counts import count_step
 
 jax.config.update("jax_platforms", "cpu")
 workload = tour_steps.transformer("small", vocabulary=1000)

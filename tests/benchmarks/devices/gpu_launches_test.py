@@ -1,12 +1,10 @@
-"""The table of the papers' models, and their launches at sizes that the table does not have."""
+"""The launches of the papers' models, at sizes that the GPU benchmark does not have."""
 
 import os
 import subprocess
 import sys
 
 import pytest
-
-from gossamer.benchmarks.devices import paper_speed
 
 from .compile_ahead_test import PLUGIN
 
@@ -15,19 +13,11 @@ pytestmark = pytest.mark.checkout
 COUNT = """
 import jax
 from gossamer.benchmarks._harness.tour_steps import dblstm, rnnt
-from gossamer.benchmarks.devices.paper_speed import count_step
+from gossamer.benchmarks._gpu.counts import count_step
 
 jax.config.update("jax_platforms", "cpu")
 print(count_step({workload})["launches"])
 """
-
-
-def test_a_quantized_step_is_compared_with_the_float_one():
-    step = {"launches": 2000, "roofline_ms": 10.0, "with_launches_ms": 20.0}
-    step |= {"memory_gb": 1.0, "compile_seconds": 5.0}
-    table = paper_speed.format_table({"rnnt": step, "rnnt_int4_bac": step | {"roofline_ms": 12.5}})
-    assert "| RNN-T: launches | counted | 2,000 |  |" in table
-    assert "roofline time | estimated | 12.5 ms | 1.25 times float's 10.0 ms |" in table
 
 
 # Without unrolling, a frame of a layer takes 16 launches, and an anti-diagonal of the lattice 5.

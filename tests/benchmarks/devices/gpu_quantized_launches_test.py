@@ -13,7 +13,7 @@ FRAMES = 48
 COUNT = f"""
 import json, jax
 from gossamer.benchmarks._harness import tour_steps
-from gossamer.benchmarks.devices.paper_speed import count_step
+from gossamer.benchmarks._gpu.counts import count_step
 
 jax.config.update("jax_platforms", "cpu")
 sizes = dict(rows=128, frames={FRAMES}, states=512, layers=3, size=768)
