@@ -26,7 +26,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
-from .guards import extras, gloo_address
+from .guards import extras, gloo_address, installation
 from .guards.texts import show
 from .jax_tools import jax_cache, simulated_devices
 
@@ -130,10 +130,7 @@ def _have_only_cpus() -> bool:
     platforms = jax.config.values["jax_platforms"]
     if platforms:
         return platforms.split(",")[0] == "cpu"
-    plugins = importlib.metadata.entry_points(group="jax_plugins")
-    # Accelerators come as plugins: by an entry point, or as one of these packages.
-    packages = ("jax_plugins", "libtpu")
-    return not plugins and not any(map(importlib.util.find_spec, packages))
+    return not installation.has_accelerator_plugin()
 
 
 def _initialize_distributed(cluster: str, **options: Any) -> None:

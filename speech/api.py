@@ -228,7 +228,8 @@ class SpeechRecognizer:
         """Transcribes many recordings, and yields their transcripts in order as they are done.
 
         Transducers and Whisper decode pieces of several recordings in one batch, which is faster
-        than a loop over `transcribe`. Recordings are read ahead, one at a time.
+        than a loop over `transcribe`. Recordings are read ahead, one at a time. A transducer runs
+        on the GPU or TPU, if JAX has one.
 
         Args:
             recordings: paths, binary files or arrays; or a folder. A folder stands for all
@@ -253,9 +254,8 @@ class SpeechRecognizer:
             raise ValueError(
                 "`recordings` must be a list or a folder; give one recording to `transcribe`."
             )
-        pipeline = Pipeline(
-            self.engine, vad=self._vad, nbest=nbest, language=language, prompt=prompt
-        )
+        engine = self.engine.for_many_recordings()
+        pipeline = Pipeline(engine, vad=self._vad, nbest=nbest, language=language, prompt=prompt)
 
         def sources() -> Iterator[Source]:
             """Yields a lazily read `Source` for each recording, and for each file of a folder."""
@@ -285,7 +285,7 @@ class SpeechRecognizer:
         """Transcribes a split of a corpus as `transcribe` does, and scores it against its texts.
 
         Case and punctuation do not count. For Parakeet and Whisper, which write numerals, use
-        ``gossamer evaluate``.
+        ``gossamer evaluate``. A transducer runs on the GPU or TPU, if JAX has one.
 
         Args:
             utterances: a split of `open_data`, such as ``corpus.dev``.
@@ -446,7 +446,8 @@ def load(
         module: for the file of your own transducer, a Linen or NNX module of the class and sizes
             that `save` was given. It need not be trained or quantized, and is left unchanged.
         runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, and JAX for
-            Parakeet, Whisper and a `module`.
+            Parakeet, Whisper and a `module`. With a GPU or TPU, a transducer's `evaluate` and
+            `transcribe_all` use JAX too.
         vad: whether to skip silence, and to keep of sound that a voice activity detector rejects
             only the phrases of which the recognizer is sure.
         **options: decoding options, named as in `gossamer transcribe --help`. Every model takes

@@ -9,16 +9,19 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core.quantization.in_layers.sites import deploy_variables
 from ...speech.config.hybrid import HybridRun
 from ...speech.config.language_model import LanguageModelConfig
-from ...speech.config.run import OptimizerConfig, PolicyName, SpeechConfig
+from ...speech.config.run import DataConfig, OptimizerConfig, PolicyName, SpeechConfig
 from ...speech.config.transducer import PRESETS
 from ...speech.decoding.beam import beam_search
+from ...speech.decoding.fusion import FusedModels
 from ...speech.decoding.greedy import greedy_decode
 from ...speech.jobs.transducer import initial_parameters
-from ...speech.networks import acoustic, policies
+from ...speech.networks import acoustic, calibration, policies
 from ...speech.networks.language_model import LanguageModel
 from ...speech.networks.transducer import Transducer
+from ...speech.recognizers.transducer import batched_engine, module_transducer
 from ...speech.training import frame_targets, language_model, recipe
 from ...speech.training.hybrid import frame_loss
 from ...speech.training.hybrid.phone_graph import PhoneGraph
@@ -122,6 +125,27 @@ def _search(search: Callable[..., Any], n: int) -> Program:
     return Program(function, arguments)
 
 
+def _test_set(n: int, *, beam: int, policy: PolicyName | None = None) -> Program:
+    """What `evaluate` runs: features, encoder and search, with a density ratio if it has a beam."""
+    model = policies.with_policy(Transducer(_SIZES, LABELS), policy)
+    lm = policies.with_policy(LanguageModel(LanguageModelConfig(1, 64, 16), LABELS), policy)
+    programs = module_transducer.Programs(model.apply)
+
+    def function(params: Any, lm_params: Any, batch: dict[str, jax.Array]) -> Any:
+        models = (module_transducer.RowwiseModel(lm),) * 2
+        fused = FusedModels(models, (lm_params, lm_params), (0.5, -0.2), 0.3)
+        encoded = programs.encode(params, *batched_engine.extract_features(DataConfig(), batch))
+        return programs.search(params, *encoded, fused, beam=beam, nbest=beam)
+
+    def arguments(key: jax.Array) -> tuple[Any, ...]:
+        params = deploy_variables(model.policy, initial_parameters(model, seed=0))
+        labels = jax.ShapeDtypeStruct((1, LENGTH), jnp.int32)
+        lm_params = deploy_variables(lm.policy, calibration.draw_variables(lm, key, labels))
+        return params, lm_params, jax.tree.map(lambda x: x[:4, : SAMPLES // 4], _sound(key))
+
+    return Program(function, arguments, is_precise=True)
+
+
 PROGRAMS = {
     "transducer": _transducer,
     "transducer_int4_banded": functools.partial(_transducer, policy="int4_paper", band=8),
@@ -130,4 +154,6 @@ PROGRAMS = {
     "language_model": _language_model,
     "greedy_search": functools.partial(_search, greedy_decode),
     "beam_search": functools.partial(_search, beam_search),
+    "test_set_greedy": functools.partial(_test_set, beam=1),
+    "test_set_int4_fused": functools.partial(_test_set, beam=4, policy="int4_bac"),
 }

@@ -28,6 +28,15 @@ def find_faults() -> list[str]:
     return [fault for fault in faults if fault]
 
 
+def has_accelerator_plugin() -> bool:
+    """Whether JAX could find an accelerator at all, judged without importing it."""
+    from importlib import metadata
+
+    # Accelerators come as plugins: by an entry point, or as one of these packages.
+    packages = "jax_plugins", "libtpu"
+    return any(map(find_spec, packages)) or bool(metadata.entry_points(group="jax_plugins"))
+
+
 def _find_stale_module() -> str | None:
     """Returns a message if IPython has imported another jax or NumPy than is installed."""
     if "IPython" not in sys.modules:  # other programs do not outlast an installation

@@ -82,7 +82,7 @@ class _Memory(NamedTuple):
     """What the networks keep for each hypothesis of the beam."""
 
     predicted: jax.Array  # [batch * beam, P], the predictor's vector of the labels
-    increments: jax.Array  # [batch * beam, vocabulary] or 0, what fusion adds to the next label
+    increments: jax.Array  # [batch * beam, vocabulary] or [], what fusion adds to the next label
     predictor: Any  # state, leaves [batch * beam, ...]
     fusion: Any  # state, leaves [batch * beam, ...]
 
@@ -217,11 +217,15 @@ def search_within(
     blank_id: int = 0,
     durations: Sequence[int] | None = None,
     limit_untrained: bool = False,
+    recovery: float | None = None,
 ) -> NBest:
     """Runs `beam_search` on checked arguments.
 
     With `limit_untrained`, a model that has learned nothing also has `label_limits.UNTRAINED`.
+    `recovery` is how many nats a hypothesis may still gain; by default only fusion adds any.
     """
+    if recovery is None:
+        recovery = 0.0 if fusion is None else label_limits.MAX_RECOVERY_NATS
     inputs = encoded, encoded_paddings
     encoded, encoded_paddings, initial_state = shard_like((*inputs, initial_state), *inputs)
     blank_id = find_blank(blank_id, encoded, predictor_step, joiner, initial_state, durations)
@@ -241,8 +245,9 @@ def search_within(
         increments = jnp.zeros(())
         if fusion is not None:
             increments, fusion_state = fusion.step(tokens, fusion_state)
-            increments = _sharding.unshard_last_axis(increments.astype(jnp.float32))
-            increments = _set_blank(increments, blank_id, 0)
+            increments = increments.astype(jnp.float32)
+        if increments.ndim:  # a scalar, such as a length reward alone, is the same for all labels
+            increments = _sharding.unshard_last_axis(increments)
         return shard_like(_Memory(predicted, increments, predictor_state, fusion_state), tokens)
 
     def extend(is_longer: jax.Array, tokens: jax.Array, memory: _Memory) -> _Memory:
@@ -286,7 +291,8 @@ def search_within(
         current = merge_rows(_take_frames(encoded, jnp.minimum(frame, num_frames - 1)))
         log_probs, of_durations = split_logits(joiner(current, memory.predicted), durations)
         _check_vocabulary(log_probs.shape[1], blank_id, memory.increments)
-        gains = split_rows(log_probs + memory.increments, batch)
+        gains = _set_blank(log_probs + memory.increments, blank_id, log_probs[:, blank_id])
+        gains = split_rows(gains, batch)
         of_durations = split_rows(of_durations, batch)
         parts = sequences.scores[:, :, None] + search.waiting
         scores = parts[:, :, :1] + gains  # only the part that is due meets the joiner
@@ -333,9 +339,10 @@ def search_within(
         )
         shares = jnp.where(kept[:, :, None] > -jnp.inf, shares, -jnp.inf)  # not NaN in empty slots
 
-        memory = extend(merge_rows(is_longer), merge_rows(token), _reorder(search.memory, source))
-        # Stop once the beam's total mass is below the worst complete score; only fusion adds any.
-        recovery = 0 if fusion is None else label_limits.MAX_RECOVERY_NATS
+        # The networks skip empty slots, such as all those of an utterance that has ended.
+        new_labels = merge_rows(jnp.where(kept > -jnp.inf, token, blank_id))
+        memory = extend(new_labels != blank_id, new_labels, _reorder(search.memory, source))
+        # Stop once the beam's total mass cannot reach the worst complete score.
         rest = jax.nn.logsumexp(new.scores, axis=1, keepdims=True)
         is_done = rest + recovery < complete.scores[:, -1:]
         new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))

@@ -28,7 +28,6 @@ from typing import Any, NamedTuple, Protocol
 import jax
 import jax.numpy as jnp
 
-from ..networks.language_model import LanguageModel
 from ..runtime.transcriber.scorers import ZERO_LOG_PROB
 from .beam import Fusion
 
@@ -120,7 +119,7 @@ class FusedModels:
     A pytree: changing weights or parameters does not recompile.
     """
 
-    models: tuple[LanguageModel, ...] = field(metadata={"static": True})
+    models: tuple[Any, ...] = field(metadata={"static": True})  # `bind(params)` is a `LabelModel`
     params: tuple[Any, ...]  # the variables of each
     weights: tuple[Weight, ...]  # of each log probability; negative for a source model
     length_reward: Weight = 0.0

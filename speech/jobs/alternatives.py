@@ -5,14 +5,12 @@ the recognizer; a restarted job drops a truncated last line and resumes after th
 """
 
 import json
-import math
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ..corpora.corpus import Utterance, Utterances
-from ..pipeline import transducer
-from ..recognizers.transducer import module_transducer, recognizer
+from ..recognizers.transducer import batched_engine, module_transducer, recognizer
 from ..runtime.transcriber.transcriber import Search
 from ..transcript import Transcript
 from . import evaluation
@@ -49,8 +47,8 @@ def decode(
     Raises:
         ValueError: if a line of the file is malformed, or `number` is larger than `beam`.
     """
-    search = Search(beam=beam, nbest=number, prune=math.inf)
-    engine = transducer.make_engine(module_transducer.of_recognizer(model, cached=True), search)
+    search = Search(beam=beam, nbest=number)
+    engine = batched_engine.make_engine(module_transducer.of_recognizer(model, cached=True), search)
 
     def of_chunk(chunk: list[Utterance]) -> list[list[Transcript]]:
         moments = utterances.moments_of(chunk) if isinstance(utterances, Utterances) else None

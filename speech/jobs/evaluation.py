@@ -18,10 +18,9 @@ from ...core.audio import reading
 from ...core.runs.progress import Amount
 from ..corpora.corpus import Utterance, Utterances
 from ..features import mel
-from ..pipeline import transducer
 from ..pipeline.engine import Engine
 from ..pipeline.pipeline import Pipeline
-from ..recognizers.transducer import module_transducer
+from ..recognizers.transducer import batched_engine, module_transducer
 from ..recognizers.transducer.recognizer import Recognizer
 from ..runtime.transcriber.transcriber import Search
 from ..scoring import numerals, word_error
@@ -75,8 +74,8 @@ def evaluate(
 ) -> Evaluation:
     """Scores an unsaved transducer, as during training: with greedy search and without VAD."""
     # With `cached`, a frozen encoder reads its frames from disk in repeated evaluations.
-    transcriber = module_transducer.of_recognizer(model, cached=True)
-    engine = transducer.make_engine(transcriber, Search())
+    loaded = module_transducer.of_recognizer(model, cached=True)
+    engine = batched_engine.make_engine(loaded, Search())
     return evaluate_engine(engine, utterances, vad=False, timed=timed)
 
 
@@ -98,7 +97,8 @@ def transcribe(
         nbest: the most transcripts of an utterance.
     """
     waveforms = [_resample(utterance, engine.sample_rate) for utterance in utterances]
-    results = Pipeline(engine, vad=vad, nbest=nbest).read_whole(waveforms, moments)
+    pipeline = Pipeline(engine.for_many_recordings(), vad=vad, nbest=nbest)
+    results = pipeline.read_whole(waveforms, moments)
     return [result.transcripts for result in results]
 
 

@@ -116,6 +116,8 @@ class Engine:
         review: is given the final words of each piece of speech, and may warn of them.
         measure_side: given all speech of a channel, returns the moments by which the features of
             its pieces are normalized. None if each piece is normalized alone.
+        open_batched: returns an engine with the same transcripts that is faster on many
+            recordings, though it compiles first; or None if this one is as good.
     """
 
     sample_rate: int
@@ -137,6 +139,11 @@ class Engine:
     sure_confidence: float = 0.0
     review: Callable[[Sequence[Word]], object] = lambda words: None
     measure_side: Callable[[Iterable[np.ndarray]], np.ndarray | None] | None = None
+    open_batched: Callable[[], "Engine | None"] = lambda: None
+
+    def for_many_recordings(self) -> "Engine":
+        """Returns the engine that is to decode a test set, perhaps on an accelerator."""
+        return self.open_batched() or self
 
 
 def one_by_one(

@@ -221,7 +221,9 @@ class Pipeline:
             for first_sample, samples in utterances
             for cut in self._cut(samples)
         )
-        if moments is None and self._engine.measure_side is not None:
+        if self._engine.measure_side is None:
+            moments = None  # a corpus may have them, though the model was trained without
+        elif moments is None:
             # Moments of the speech only, as in training, where they come from the utterances.
             cuts = list(cuts)
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)

@@ -7,6 +7,7 @@ decodes in one pass. A *side* is one channel, over which some models normalize t
 import dataclasses
 from collections.abc import Sequence
 
+from ..runtime.transcriber.numpy_greedy import Hypothesis
 from ..runtime.transcriber.transcriber import Search, Transcriber
 from ..transcript import join_words
 from .engine import Engine, Piece, Result
@@ -22,7 +23,6 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
     The engine decodes each waveform of a batch into an n-best list and the timed words of its best
     text. It can stream if the transducer can.
     """
-    frame_seconds = transcriber.manifest["frame_seconds"]
 
     def transcribe(pieces: Sequence[Piece], nbest: int) -> list[Result]:
         # `moments` are the feature mean and variance of a piece's channel, or None.
@@ -31,11 +31,8 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
         decoder.feed(*transcriber.encode_all(waveforms, moments), is_last=True)
         results = []
         for index in range(len(pieces)):
-            transcripts = list(map(transcriber.transcript, decoder.best(nbest, index)))
-            # The labels' probabilities without language models give the words their confidences.
             log_probs = [emission.log_prob for emission in decoder.emissions(index)]
-            words = join_words(transcripts[0].labels, frame_seconds, log_probs)
-            results.append(Result(transcripts, words))
+            results.append(make_result(transcriber, decoder.best(nbest, index), log_probs))
         return results
 
     def start_stream(part_seconds: float) -> Follower:
@@ -51,6 +48,19 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
         turn_size=1,
         max_nbest=search.beam,
         start_stream=start_stream if transcriber.is_streaming else None,
-        frame_seconds=frame_seconds,
+        frame_seconds=transcriber.manifest["frame_seconds"],
         measure_side=transcriber.measure_side if transcriber.normalizes_by_side else None,
     )
+
+
+def make_result(
+    transcriber: Transcriber, hypotheses: Sequence[Hypothesis], log_probs: Sequence[float]
+) -> Result:
+    """Spells an n-best list, and times the words of its first entry.
+
+    `log_probs` are those of that entry's labels, without language models. They give the words
+    their confidences.
+    """
+    transcripts = list(map(transcriber.transcript, hypotheses))
+    words = join_words(transcripts[0].labels, transcriber.manifest["frame_seconds"], log_probs)
+    return Result(transcripts, words)

@@ -2,39 +2,17 @@
 
 import functools
 import itertools
-from typing import NamedTuple
 
 import jax
-import jax.numpy as jnp
 import numpy as np
 
 from gossamer.speech.audio import pauses, waveform_batches
 from gossamer.speech.decoding.beam import NBest, search_within
 from gossamer.speech.decoding.greedy import greedy_decode
 from gossamer.speech.features.front_end import batch_inputs
-from gossamer.speech.graphs import spelling
 from gossamer.speech.runtime import trunk
 from gossamer.speech.runtime.transcriber.label_limits import LabelLimits
 from gossamer.speech.transcript import Transcript, join_pieces
-
-
-class WordModel(NamedTuple):
-    """N-grams of words as a `LabelModel`; they are looked up on the host."""
-
-    letters: spelling.Spelling
-
-    def bind(self, params: None) -> "WordModel":
-        """Returns the model unchanged: unlike a network, it has no parameters to bind."""
-        return self
-
-    def step(self, tokens: jax.Array, state: jax.Array) -> tuple[jax.Array, jax.Array]:
-        """See `LabelModel`."""
-        log_probs = jax.ShapeDtypeStruct((len(tokens), self.letters.width), jnp.float32)
-        return jax.pure_callback(self.letters, (log_probs, state), tokens, state)
-
-    def initial_state(self, batch: int) -> jax.Array:
-        """See `LabelModel`."""
-        return jnp.zeros((batch, spelling.STATE), jnp.float32)
 
 
 def transcribe(recognizer, waveforms, *, beam=1, **options):

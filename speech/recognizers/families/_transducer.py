@@ -10,7 +10,7 @@ subtracted (density ratio).
 import dataclasses
 import functools
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,11 +24,14 @@ from ...runtime.transcriber import folder
 from ...runtime.transcriber.networks import Runnable
 from ...runtime.transcriber.scorers import TextBias
 from ...runtime.transcriber.transcriber import Search, Transcriber
+from . import _test_sets
 from .record import Family, Model, as_options, name_options, pop_bias
 
 if TYPE_CHECKING:
     from ...decoding.biasing import Bias
+    from ...graphs.spelling import Spelling
     from ...text import Vocabulary
+    from ..transducer.module_transducer import LoadedModule
 
 _KEPT_BIASES = 16  # cached engines, for interleaved recordings that have their own hotwords
 
@@ -57,14 +60,31 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     if in_onnx:
         if module is not None:
             raise ValueError(f"{model} is an ONNX export, which needs no `module`; leave it out.")
-        return _build_engine(_open_export(path, search), Search(beam=search.beam), bias)
+        engine = _build_engine(_open_export(path, search), Search(beam=search.beam), bias)
+        return _keep_on_host(engine, "this is an ONNX export; load the model that it was made from")
     if path.is_dir():  # a training run, which holds the model's file
         path = packed_recognizer.run_file(path)
     in_jax = runtime == "jax"
-    transcriber = open_transcriber(path, module, in_jax=in_jax)
-    if cache_frames:
-        transcriber = _with_cached_frames(transcriber)
-    return _fuse(transcriber, search, bias, in_jax=in_jax)
+    loaded = _load_in_jax(path, module, in_jax=in_jax, cache_frames=cache_frames)
+    transcriber = (
+        loaded.transcriber if loaded else open_transcriber(path, cache_frames=cache_frames)
+    )
+    # A word n-gram model all but forbids the words that it lacks, which no bonus makes up for. So
+    # hotwords are mixed into such a model, and else get a bonus in the beam search.
+    ngrams = _read_ngrams(transcriber, search, bias)
+    bias = None if "external" in ngrams else bias
+    transcriber = add_language_models(transcriber, search, ngrams, in_jax=in_jax)
+    engine = _build_engine(transcriber, make_search(search), bias)
+    if bias:
+        return _keep_on_host(engine, "only that search has hotwords (`words`, `domain`)")
+    open_batched = _test_sets.prepare(loaded or path, search, ngrams, cache_frames=cache_frames)
+    return dataclasses.replace(engine, open_batched=functools.cache(open_batched))
+
+
+def _keep_on_host(engine: Engine, reason: str) -> Engine:
+    """Returns an engine that searches test sets on the CPU, and logs the `reason` once."""
+    open_batched = functools.partial(_test_sets.stay_on_host, reason)
+    return dataclasses.replace(engine, open_batched=functools.cache(open_batched))
 
 
 def _find_user_model(model: Model) -> Path:
@@ -81,23 +101,30 @@ def _find_user_model(model: Model) -> Path:
     )
 
 
-def _with_cached_frames(transcriber: Transcriber) -> Transcriber:
-    """Returns a transducer whose frozen encoder, if it has one, caches its frames on disk."""
-    from ...runtime import trunk
+def open_transcriber(path: Path, *, cache_frames: bool = False) -> Transcriber:
+    """Opens the file of one of our own transducers in NumPy, without language models.
 
-    if not isinstance(transcriber.front_end, trunk.Trunk):  # a `Trunk` is a frozen encoder
+    With `cache_frames`, its frozen encoder, if it has one, keeps its frames on disk.
+    """
+    from ...runtime import packed_transducer, trunk
+
+    transcriber = packed_transducer.read(path)
+    if not (cache_frames and isinstance(transcriber.front_end, trunk.Trunk)):
         return transcriber
     cached = trunk.CachedTrunk(transcriber.front_end)
     return Transcriber.of(transcriber.manifest, cached, transcriber.networks)
 
 
-def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) -> Transcriber:
-    """Opens the file of a transducer, without language models.
+def _load_in_jax(
+    path: Path, module: Any, *, in_jax: bool, cache_frames: bool
+) -> "LoadedModule | None":
+    """Opens the file of a transducer in JAX; returns None if it is to run in NumPy.
 
     Args:
         path: the file.
         module: the user's module that it was saved from. It runs in JAX.
-        in_jax: whether one of our own transducers runs in JAX too, instead of NumPy.
+        in_jax: whether one of our own transducers runs in JAX too.
+        cache_frames: see `open_transcriber`.
     """
     # Only the file of a user's own module has such a description.
     if (description := packed_module.read_description(path)) is not None:
@@ -111,9 +138,7 @@ def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) ->
 
         return module_file.load(path, module, description)
     if module is None and not in_jax:
-        from ...runtime import packed_transducer
-
-        return packed_transducer.read(path)
+        return None
     from ..transducer import module_transducer, recognizer
 
     if module is not None and not recognizer.is_ours(module):
@@ -121,16 +146,29 @@ def open_transcriber(path: Path, module: Any = None, *, in_jax: bool = False) ->
             f"{path} holds a `speech.Transducer`, which `module` is not; leave out `module`."
         )
     # The module's policy supplies any quantizer of the user's own.
-    return module_transducer.of_recognizer(recognizer.load(path, getattr(module, "policy", None)))
+    model = recognizer.load(path, getattr(module, "policy", None))
+    return module_transducer.of_recognizer(model, cached=cache_frames)
 
 
 def add_language_models(
-    transcriber: Transcriber, options: SearchOptions, *, in_jax: bool = False
+    transcriber: Transcriber,
+    options: SearchOptions,
+    ngrams: Mapping[str, "Spelling"] | None = None,
+    *,
+    in_jax: bool = False,
 ) -> Transcriber:
-    """Returns a transducer with the language models that the options name; see `make_search`."""
+    """Returns a transducer with the language models that the options name; see `make_search`.
+
+    `ngrams` are those among them that `_read_ngrams` has read already.
+    """
+    from ...runtime import packed_transducer
+
+    ngrams = _read_ngrams(transcriber, options) if ngrams is None else ngrams
     # By the names "external" and "source". Their weights go into the search instead.
     networks: dict[str, Any] = {
-        name: _read_language_model(path, transcriber.vocabulary, in_jax)
+        name: packed_transducer.speller(ngrams[name])
+        if name in ngrams
+        else _read_language_model(path, transcriber.vocabulary, in_jax)
         for name, (path, _) in options.weighted_paths.items()
     }
     return transcriber.replace(**networks)
@@ -147,39 +185,34 @@ def make_search(options: SearchOptions) -> Search:
     )
 
 
-def _fuse(
-    transcriber: Transcriber, options: SearchOptions, bias: "Bias | None", *, in_jax: bool
-) -> Engine:
-    """Makes the engine of a transducer with its language models (shallow fusion) and hotwords.
+def _read_ngrams(
+    transcriber: Transcriber, options: SearchOptions, bias: "Bias | None" = None
+) -> dict[str, "Spelling"]:
+    """Reads the language models that are n-grams of words, as models of characters.
 
-    Hotwords usually get a bonus in the beam search. But a word n-gram model all but forbids the
-    words that it lacks, which no bonus makes up for, so they are mixed into such a model instead.
+    They are named "external" and "source". The hotwords of `bias` are mixed into the former.
     """
     from ...graphs import spelling
 
-    search = make_search(options)
-    ngram_file = options.language_model
-    if not (bias and ngram_file and spelling.is_arpa(ngram_file)):
-        transcriber = add_language_models(transcriber, options, in_jax=in_jax)
-        return _build_engine(transcriber, search, bias)
+    ngrams = {}
+    for name, (path, _) in options.weighted_paths.items():
+        if not spelling.is_arpa(path):
+            continue
+        if bias and name == "external":
+            from ...decoding import hotwords
 
-    from ...decoding import hotwords
-    from ...runtime import packed_transducer
-
-    without_ngrams = dataclasses.replace(options, language_model=None)
-    transcriber = add_language_models(transcriber, without_ngrams, in_jax=in_jax)
-    mixed_ngrams = hotwords.mix_ngrams(ngram_file, bias, transcriber.manifest["language"])
-    # `Spelling` turns word n-grams into a character model, and `speller` wraps it as a network.
-    external = packed_transducer.speller(spelling.Spelling(mixed_ngrams, transcriber.vocabulary))
-    return _build_engine(transcriber.replace(external=external), search)
+            mixed = hotwords.mix_ngrams(path, bias, transcriber.manifest["language"])
+            ngrams[name] = spelling.Spelling(mixed, transcriber.vocabulary)
+        else:
+            ngrams[name] = spelling.read(path, transcriber.vocabulary)
+    return ngrams
 
 
 def _read_language_model(path: Path, vocabulary: "Vocabulary", in_jax: bool) -> Runnable:
-    """Opens a language model of the transducer's labels; n-grams always run on the host."""
-    from ...graphs import spelling
+    """Opens a neural language model of the transducer's labels."""
     from ...runtime import packed_transducer
 
-    if not in_jax or spelling.is_arpa(path):
+    if not in_jax:
         return packed_transducer.read_language_model(path, vocabulary)
     from ...decoding import language_model
     from ..transducer import module_transducer

@@ -23,10 +23,9 @@ from ....core.replicas.copies import average_copies
 from ...config import packed_module
 from ...config.packed_module import Description
 from ...config.run import DataConfig
-from ...runtime.transcriber.transcriber import Transcriber
 from ...text import Vocabulary
 from . import module_transducer
-from .module_transducer import METHODS, Apply
+from .module_transducer import METHODS, Apply, LoadedModule
 
 _PROTOCOL = (
     "encode(features, paddings) -> (encoded, paddings), initial_state(batch) -> state, "
@@ -63,7 +62,7 @@ def save(
         draft.write_bytes(packed_file.serialize(tensors, header))
 
 
-def load(path: str | os.PathLike[str], module: Any, description: Description) -> Transcriber:
+def load(path: str | os.PathLike[str], module: Any, description: Description) -> LoadedModule:
     """Loads the weights of a file into a copy of a module, and returns their recognizer.
 
     Raises:
@@ -79,7 +78,7 @@ def load(path: str | os.PathLike[str], module: Any, description: Description) ->
     if unused := sorted({*description.used_weights} - {*used}):
         raise ValueError(f"{problem}, since it does not use {unused[0]}. {remedy}.")
     apply = _make_apply(packed)
-    return module_transducer.make_transcriber(
+    return module_transducer.of_module(
         apply, packed.params, description.data, description.vocabulary
     )
 

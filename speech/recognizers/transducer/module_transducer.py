@@ -1,4 +1,4 @@
-"""Runs any Linen or NNX transducer in JAX, under the searches of `transcriber`.
+"""Runs any Linen or NNX transducer in JAX, under the searches of the host or of the device.
 
 The module has four methods, as `networks.transducer.Transducer` has:
 
@@ -8,12 +8,15 @@ The module has four methods, as `networks.transducer.Transducer` has:
     join(encoded, predicted)       -> logits [batch, vocabulary]
 
 Each becomes a `transcriber.networks.Runnable`, a function of NumPy arrays. Inputs are padded to a
-few shapes, so that a handful of compiled programs serves all recordings and beams.
+few shapes, so that a handful of compiled programs serves all recordings and beams. For test
+sets, `batched_engine` calls the encoder, and a program that holds the whole search.
 
 The methods are mapped over recordings and hypotheses with `jax.vmap`, each as a batch of one. So no
-transcript depends on the others of its batch, not even through the scale of a quantizer.
+transcript depends on the others of its batch, not even through the scale of a quantizer. Matmuls
+have full precision, so that an accelerator finds the transcripts of a CPU.
 """
 
+import dataclasses
 import functools
 import math
 from collections.abc import Callable, Sequence
@@ -24,8 +27,11 @@ import jax.numpy as jnp
 import numpy as np
 from jax.flatten_util import ravel_pytree
 
+from ....core.jax_tools.accelerators import precise
 from ...audio import waveform_batches
 from ...config.run import DataConfig, SpeechConfig
+from ...decoding.best_labels import BestLabels, find_best_labels
+from ...decoding.fusion import FusedModels
 from ...features.filter_bank import HOP_SECONDS, STACK
 from ...features.front_end import KALDI
 from ...runtime import description, trunk
@@ -64,7 +70,7 @@ class Stepper:
 
     def __init__(self, apply: Apply, method: str, convert: Callable[[Any], Any] = lambda x: x):
         self._apply, self._method, self._convert = apply, method, convert
-        self._compiled = jax.jit(_map_rows(self._step))
+        self._compiled = jax.jit(precise(_map_rows(self._step)))
 
     def start(self, params: Any) -> Any:
         """Returns the state of one sequence before its start symbol, without a batch axis."""
@@ -77,7 +83,8 @@ class Stepper:
         def run(tokens: np.ndarray, state: np.ndarray) -> Sequence[np.ndarray]:
             return _call_on_rows(self._compiled, params, tokens.astype(np.int32), state)
 
-        vectors, _ = run(np.array([BLANK_ID]), np.zeros((1, size), np.float32))
+        start = np.array([BLANK_ID], np.int32), np.zeros((1, size), np.float32)
+        vectors, _ = self._compiled.eval_shape(params, *start)
         inputs = {"tokens": ["rows"], "state": ["rows", size]}
         return ArrayNetwork(inputs, {"vectors": ["rows", vectors.shape[1]]}, run)
 
@@ -92,16 +99,44 @@ class Stepper:
         return self._convert(vectors.astype(jnp.float32)), next_rows
 
 
+@dataclasses.dataclass(frozen=True)
+class RowwiseModel:
+    """A Linen language model for `FusedModels`, which steps each hypothesis as a batch of one."""
+
+    module: Any
+    params: Any = None
+
+    def bind(self, params: Any) -> "RowwiseModel":
+        """Returns a `fusion.LabelModel` with these parameters."""
+        return RowwiseModel(self.module, params)
+
+    def step(self, tokens: jax.Array, state: Any) -> tuple[jax.Array, Any]:
+        """See `LabelModel.step`."""
+        step = functools.partial(self.module.apply, method="step")
+        return _map_rows(step)(self.params, tokens, state)
+
+    def initial_state(self, batch: int) -> Any:
+        """See `LabelModel.initial_state`."""
+        return self.module.apply(self.params, batch, method="initial_state")
+
+
 class Programs:
     """The compiled parts of one transducer, which serve any of its parameters.
 
     Args:
         apply: calls the module.
+
+    Attributes:
+        encode: ``(params, features, paddings) -> (encoded, paddings)``.
+        search: ``(params, encoded, paddings, language_models, *, beam, nbest) -> BestLabels``.
     """
 
     def __init__(self, apply: Apply):
-        self._encode = jax.jit(_map_rows(functools.partial(_encode, apply)))
-        self._join = jax.jit(_map_rows(functools.partial(_join, apply)))
+        self.encode = jax.jit(precise(_map_rows(functools.partial(_encode, apply))))
+        self.search = jax.jit(
+            precise(functools.partial(_search, apply)), static_argnames=("beam", "nbest")
+        )
+        self._join = jax.jit(precise(_map_rows(functools.partial(_join, apply))))
         self._predictor = Stepper(apply, "predict_step")
 
     def make_transcriber(
@@ -123,7 +158,7 @@ class Programs:
         def encode_all(features: list[np.ndarray]) -> list[np.ndarray]:
             num_rows = _ENCODER_ROWS if len(features) >= _MIN_RECORDINGS else 1
             # Each recording is padded as it would be alone.
-            widths = np.array([_round_up(len(frames), _MIN_FRAMES) for frames in features])
+            widths = np.array([pad_length(len(frames)) for frames in features])
             results = {}
             for width in np.unique(widths).tolist():
                 alike = np.flatnonzero(widths == width).tolist()
@@ -131,7 +166,7 @@ class Programs:
                     chosen = alike[first : first + num_rows]
                     rows = [features[index] for index in np.resize(chosen, num_rows)]
                     padded = waveform_batches.pad_rows(rows, (num_rows, width))
-                    encoded, paddings = jax.device_get(self._encode(params, *padded))
+                    encoded, paddings = jax.device_get(self.encode(params, *padded))
                     for row, index in enumerate(chosen):
                         results[index] = encoded[row, paddings[row] == 0]
             return [results[index] for index in range(len(features))]
@@ -140,7 +175,7 @@ class Programs:
             return _call_on_rows(self._join, params, encoded, predicted)
 
         short, long = (
-            self._encode.eval_shape(params, *describe_inputs(n * _MIN_FRAMES, num_features))[0]
+            self.encode.eval_shape(params, *describe_inputs(n * _MIN_FRAMES, num_features))[0]
             for n in (1, 2)
         )
         # In a difference of lengths, the frames that convolutions lose at the edges cancel.
@@ -165,27 +200,40 @@ class Programs:
         return Transcriber.of(manifest | of_encoder, front_end, networks)
 
 
-def make_transcriber(
-    apply: Apply, params: Any, data: DataConfig, vocabulary: Vocabulary
-) -> Transcriber:
+@dataclasses.dataclass(frozen=True)
+class LoadedModule:
+    """A transducer in JAX, with its weights."""
+
+    programs: Programs
+    params: Any  # on JAX's default device
+    data: DataConfig  # the options of its features
+    transcriber: Transcriber  # calls `programs` from the searches of the host
+
+
+def of_module(apply: Apply, params: Any, data: DataConfig, vocabulary: Vocabulary) -> LoadedModule:
     """Builds the recognizer of a module that reads the default features of `features.extract`."""
+    programs, params = Programs(apply), jax.device_put(params)
     manifest = description.describe(SpeechConfig(data=data), vocabulary)
-    return Programs(apply).make_transcriber(params, manifest, description.front_end(data))
+    transcriber = programs.make_transcriber(params, manifest, description.front_end(data))
+    return LoadedModule(programs, params, data, transcriber)
 
 
-def of_recognizer(model: Recognizer, *, cached: bool = False) -> Transcriber:
+def of_recognizer(model: Recognizer, *, cached: bool = False) -> LoadedModule:
     """Runs one of our own transducers in JAX; other parameters of its module compile nothing anew.
 
     With `cached`, a frozen encoder's frames are kept on disk, for recordings that are read again.
     """
     module: Any = model.model
     config, programs = model.config, _find_programs(module)
+    params = jax.device_put(model.params)
     manifest = description.describe(config, model.vocabulary)
     if config.model.trunk is None:
-        return programs.make_transcriber(model.params, manifest, description.front_end(config.data))
-    encoder = trunk.find(config.model.trunk)
-    front_end = trunk.CachedTrunk(encoder) if cached else encoder
-    return programs.make_transcriber(model.params, manifest, front_end, encoder.size)
+        front_end, num_features = description.front_end(config.data), KALDI.size
+    else:
+        encoder = trunk.find(config.model.trunk)
+        front_end, num_features = trunk.CachedTrunk(encoder) if cached else encoder, encoder.size
+    transcriber = programs.make_transcriber(params, manifest, front_end, num_features)
+    return LoadedModule(programs, params, config.data, transcriber)
 
 
 @functools.lru_cache(maxsize=2)
@@ -195,7 +243,12 @@ def _find_programs(module: Any) -> Programs:
 
 def make_language_model(apply: Apply, params: Any) -> ArrayNetwork:
     """Returns a module with `initial_state` and `step` as a language model of the host's search."""
-    return Stepper(apply, "step", jax.nn.log_softmax).network(params)
+    return Stepper(apply, "step", jax.nn.log_softmax).network(jax.device_put(params))
+
+
+def pad_length(num_frames: int) -> int:
+    """Returns the length to which the features of a recording are padded for `encode`."""
+    return _MIN_FRAMES << ((num_frames - 1) // _MIN_FRAMES).bit_length()
 
 
 def describe_inputs(
@@ -218,11 +271,44 @@ def _join(apply: Apply, params: Any, encoded: jax.Array, predicted: jax.Array) -
     return (jax.nn.log_softmax(logits.astype(jnp.float32)),)
 
 
+def _predict(apply: Apply, params: Any, tokens: jax.Array, state: Any) -> tuple[jax.Array, Any]:
+    predicted, next_state = apply(params, tokens, state, method="predict_step")
+    # The state of a loop must keep its dtypes.
+    next_state = jax.tree.map(lambda new, old: new.astype(old.dtype), next_state, state)
+    return predicted.astype(jnp.float32), next_state
+
+
+def _search(
+    apply: Apply,
+    params: Any,
+    encoded: jax.Array,
+    paddings: jax.Array,
+    language_models: FusedModels,
+    *,
+    beam: int,
+    nbest: int,
+) -> BestLabels:
+    """Searches a batch of encoder vectors; see `find_best_labels`."""
+    predict, join = (_map_rows(functools.partial(x, apply)) for x in (_predict, _join))
+    start = apply(params, 1, method="initial_state")
+    return find_best_labels(
+        encoded,
+        paddings,
+        language_models,
+        predictor_step=functools.partial(predict, params),
+        joiner=lambda encoded, predicted: join(params, encoded, predicted)[0],
+        initial_state=jax.tree.map(lambda x: jnp.repeat(x, len(encoded), axis=0), start),
+        beam=beam,
+        nbest=nbest,
+    )
+
+
 def _map_rows(function: Callable[..., Any]) -> Callable[..., Any]:
     """Makes a function of parameters and batches treat each row as a batch of its own."""
 
-    def mapped(params: Any, *inputs: jax.Array) -> Any:
-        outputs = jax.vmap(functools.partial(function, params))(*(x[:, None] for x in inputs))
+    def mapped(params: Any, *inputs: Any) -> Any:
+        batches_of_one = jax.tree.map(lambda x: x[:, None], inputs)
+        outputs = jax.vmap(functools.partial(function, params))(*batches_of_one)
         return jax.tree.map(lambda x: x[:, 0], outputs)
 
     return mapped
@@ -239,11 +325,6 @@ def _call_on_rows(
         rows = np.minimum(np.arange(first, first + size), num_rows - 1)
         calls.append(program(params, *(x[rows] for x in inputs)))
     return [np.concatenate(parts)[:num_rows] for parts in zip(*calls, strict=True)]
-
-
-def _round_up(size: int, minimum: int) -> int:
-    """Returns the least `minimum` times a power of two that holds `size`."""
-    return minimum << ((size - 1) // minimum).bit_length()
 
 
 def _as_row(state: Any) -> jax.Array:

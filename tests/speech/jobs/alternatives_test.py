@@ -6,8 +6,7 @@ import pytest
 from gossamer.speech.corpora import alternatives
 from gossamer.speech.jobs import alternatives as nbest_lists
 from gossamer.speech.jobs import evaluation
-from gossamer.speech.pipeline import transducer
-from gossamer.speech.recognizers.transducer import module_transducer
+from gossamer.speech.recognizers.transducer import batched_engine, module_transducer
 from gossamer.speech.transcript import Transcript
 
 
@@ -30,7 +29,7 @@ def read(monkeypatch):
         return [[Transcript("é", [], -1.0), Transcript("b", [], -2.0)] for _ in utterances]
 
     monkeypatch.setattr(module_transducer, "of_recognizer", lambda model, cached: None)
-    monkeypatch.setattr(transducer, "make_engine", lambda transcriber, search: None)
+    monkeypatch.setattr(batched_engine, "make_engine", lambda model, search: None)
     monkeypatch.setattr(evaluation, "transcribe", transcribe)
     monkeypatch.setattr(nbest_lists, "CHUNK", 2)
     return heard

@@ -13,6 +13,7 @@ from gossamer.speech.config.run import SequenceNoiseConfig
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
 from gossamer.speech.decoding import hybrid
 from gossamer.speech.decoding.fusion import FusedModels
+from gossamer.speech.decoding.word_model import WordModel
 from gossamer.speech.graphs import arpa, ngram, spelling
 from gossamer.speech.recognizers.deployment import export
 from gossamer.speech.recognizers.transducer import recognizer
@@ -89,7 +90,7 @@ def test_jax_and_numpy_read_alike_with_a_model_of_words(made, noise, tmp_path, c
     path, words = tmp_path / "made.safetensors", tmp_path / "words.arpa"
     recognizer.save(path, made)
     arpa.write_arpa(words, ngram.train(["a bad cab", "bed be dead", "a bead"]))
-    model = batched_search.WordModel(spelling.read(words, made.vocabulary))
+    model = WordModel(spelling.read(words, made.vocabulary))
     fused, sound = FusedModels((model,), (None,), (0.5,), 1.0), noise(0.6)
     (expected,) = batched_search.transcribe(
         recognizer.load(path), [sound], beam=4, language_models=fused

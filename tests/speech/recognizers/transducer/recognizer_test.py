@@ -62,7 +62,9 @@ def waveforms():
 
 def transcribe(model, waveform, beam=1, nbest=1, **options):
     search = Search(beam, nbest, prune=math.inf)
-    return module_transducer.of_recognizer(model).transcribe(waveform, search, **options)
+    return module_transducer.of_recognizer(model).transcriber.transcribe(
+        waveform, search, **options
+    )
 
 
 @pytest.mark.release
