@@ -1,6 +1,7 @@
 """One file or folder of each format, as the releases since 0.3.0 wrote it, gives what it gave."""
 
 import json
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from gossamer.cli.main import main
 from gossamer.core.files import cache_entries, own_files
 from gossamer.core.runs import metrics
+from gossamer.language.translation import held_out, parallel
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
 from gossamer.speech.pipeline import journal
@@ -27,7 +29,7 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.11.0"]
+RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.11.0", "0.12.0"]
 # In place of the fixture `release`: the first tier has each format once, of the newest release.
 newest_release_first = pytest.mark.parametrize(
     "release", [*(pytest.param(x, marks=pytest.mark.slow) for x in RELEASES[:-1]), RELEASES[-1]]
@@ -125,6 +127,16 @@ def test_networks_score_the_same(run):
     before = read_json(f"runs/{run}/result.json")["loss"]
     assert main(["evaluate", f"runs/{run}"]) == 0
     assert read_json(f"runs/{run}/result.json")["loss"] == pytest.approx(before, rel=1e-5)
+
+
+def test_a_translator_knows_its_test_pairs_in_an_edited_table(unpack):
+    unpack("0.12.0")
+    table = Path("numbers.tsv")
+    edited = table.read_text(encoding="utf-8").replace("eins\ttrain", "eins\ttest")
+    table.write_text(edited, encoding="utf-8")
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # of the changed data
+        pairs = held_out.select_test_pairs(Path("runs/numbers"), parallel.load_parallel(str(table)))
+    assert [pair.source for pair in pairs] == ["ten"]
 
 
 @pytest.mark.slow

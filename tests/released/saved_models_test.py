@@ -18,9 +18,14 @@ UNIFORM = "transducer-int4_paper"
 ROUNDING = 1e-5  # of logits below 1, on another processor
 
 
+@pytest.fixture(params=["0.11.0", "0.12.0"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture(autouse=True)
-def expected(unpack):
-    unpack("saved-models-0.11.0")
+def expected(release, unpack):
+    unpack(f"saved-models-{release}")
     return json.loads(Path("saved/expected.json").read_bytes())
 
 
@@ -44,6 +49,7 @@ def test_a_saved_model_transcribes_the_same(name, expected):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("release", ["0.11.0"])  # whose best transcript has a label in each frame
 def test_a_saved_model_without_preferences_scores_each_symbol_the_same(expected):
     assert not read_trained(UNIFORM)[-1].any()
     text, score = expected[UNIFORM][0]  # one label and one blank for each frame
