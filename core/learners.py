@@ -1,4 +1,4 @@
-"""Runs a per-replica function over a named axis, under `vmap`, `shard_map` or `pmap`.
+"""Runs a per-replica function over named axes, under `vmap`, `shard_map` or `pmap`.
 
 A learner is one data-parallel replica, and all n of them run the same program.  Outside, every
 array of parameters, optimizer state and batch carries a leading axis of learners; inside, the
@@ -8,7 +8,7 @@ engines run it:
     vmap        simulates n learners exactly on one device: the default for science and tests
     shard_map   puts learner i on device i, also across processes under ``jax.distributed``
     pmap        the same through the older interface
-    auto        shard_map if the devices suffice or can share the learners evenly; else vmap
+    auto        shard_map across the devices that exist, and vmap within each; see `device_layout`
 
 By default learners get their own mesh.  A custom one, given as `mesh` or by ``jax.set_mesh``, may
 have further axes: each learner's arrays are then sharded, by the compiler or the function itself.
@@ -22,10 +22,11 @@ learner differentiates its own loss, under every engine, whatever the function c
 only the given mesh axes in a partition spec.
 """
 
+import dataclasses
 import functools
 import math
 import sys
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Literal, get_args
 
 import jax
@@ -38,7 +39,8 @@ from .guards import user_warnings
 from .jax_tools import annotations
 from .programs import split_step
 from .programs.cluster_programs import keep_programs
-from .replicas import shared_devices
+from .replicas import device_layout, separate_devices
+from .wire import notes
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
 AxisName = str | tuple[str, ...]  # Several axes number the learners in row-major order.
@@ -46,7 +48,7 @@ AxisName = str | tuple[str, ...]  # Several axes number the learners in row-majo
 
 def parallelize(
     function: Callable[..., Any],
-    num_learners: int,
+    num_learners: int | Mapping[str, int],
     *,
     engine: Engine = "vmap",
     axis_name: AxisName = "learner",
@@ -57,75 +59,59 @@ def parallelize(
 ) -> jax.stages.Wrapped:
     """Maps a function written for one data-parallel replica over all replicas.
 
-    Use it for ``pmap``-style code, where every array has a leading replica axis, or to simulate
-    many replicas on one device. If your training step is written for the global batch with
+    Use it for ``pmap``-style code, where every array has a leading replica axis, on any number of
+    devices. If your training step is written for the global batch with
     ``jax.jit`` and shardings, use `across_nodes` and `per_node` instead.
 
     Args:
         function: a function that accepts and returns pytrees of one replica's arrays. Collectives
             inside it use `axis_name`.
-        num_learners: the number of replicas, n >= 1.
+        num_learners: the number of replicas, n >= 1. Or the sizes of several named axes, such as
+            ``{"site": 2, "host": 4}``, whose product is n; the last axis varies fastest. Sums,
+            means, extrema and ``axis_index`` may then name several axes at once.
         engine: the execution backend. "vmap" runs all replicas on one device. "shard_map" and
-            "pmap" use one device per replica. "auto" uses one device per replica if there are
-            enough devices, several replicas per device if n is a multiple of the device count, and
-            "vmap" otherwise. If `function` cannot run with several replicas per device, "auto"
-            logs that and uses "vmap". "auto" also moves arguments that are committed to other
-            devices, except inside an outer ``jax.jit``, where you must call `place` first.
-        axis_name: the name of the replica axis inside `function`. With a mesh, it may be a tuple of
-            the mesh's axes, such as ``("site", "host")``; the last one varies fastest.
-        devices: the JAX devices to use, in replica order. Defaults to the first n of
-            ``jax.devices()``. Must be None for "vmap".
-        mesh: a custom mesh for "shard_map", whose axes `axis_name` have n devices. Defaults to the
+            "pmap" use one device per replica. "auto" uses as many devices as can share the replicas
+            evenly, by ``shard_map`` across them and ``vmap`` within each, with equal results up to
+            rounding. If `function` cannot run with several replicas per device, "auto" logs that
+            and uses "vmap". "auto" also moves arguments that are committed to other devices, except
+            inside an outer ``jax.jit``, where you must call `place` first.
+        axis_name: the name of the replica axis inside `function`, unless `num_learners` names the
+            axes. With a mesh, it may be a tuple of the mesh's axes.
+        devices: the JAX devices to choose from, in replica order. Defaults to ``jax.devices()``.
+            Must be None for "vmap".
+        mesh: a custom mesh for "shard_map", whose replica axes have n devices. Defaults to the
             mesh set by ``jax.set_mesh``, if any.
         donate_argnums: the positions of arguments whose buffers may be reused for the outputs.
         static_argnums: the positions of non-array arguments that are the same for all replicas,
             such as options. As in ``jax.jit``, each new value triggers a recompilation.
 
     Returns:
-        A jitted function whose arguments and outputs have a leading axis [num_learners, ...] on
-        every leaf. On a CPU cluster, it caches its compiled executables for the next run.
+        A jitted function whose arguments and outputs have one leading axis [n, ...] on every leaf.
+        On a CPU cluster, it caches its compiled executables for the next run.
 
     Example:
         >>> shift = lambda x: jax.lax.ppermute(x, "learner", [(0, 1), (1, 2), (2, 0)])
         >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
+        >>> site_sum = lambda x: jax.lax.psum(x, "host")
+        >>> step = gossamer.parallelize(site_sum, {"site": 2, "host": 2}, engine="auto")
+        >>> step(jnp.arange(4)).tolist()
+        [1, 1, 5, 5]
     """
     # A step in two parts, gradient and update, is mapped and compiled part by part.
     if isinstance(function, split_step.SplitStep) and not static_argnums:
         options: Any = {"engine": engine, "axis_name": axis_name, "devices": devices, "mesh": mesh}
         map_part = functools.partial(parallelize, num_learners=num_learners, **options)
         return split_step.jit_parts(function, map_part, donate_argnums)
-    is_auto = engine == "auto"
-    mesh = _find_mesh_of_axes(axis_name, mesh, engine)
-    engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
-    placement = None  # the sharding of the replica axis; only "shard_map" has one
-    vmap = functools.partial(jax.vmap, axis_name=axis_name, axis_size=num_learners)
-    if engine == "vmap":
-        map_replicas = vmap
-    elif engine == "shard_map":
-        placement = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
-        map_replicas = functools.partial(
-            jax.shard_map,
-            mesh=placement.mesh,
-            in_specs=placement.spec,
-            out_specs=placement.spec,
-            axis_names=set(annotations.as_axes(axis_name)),
-            check_vma=False,  # With the checks, JAX would sum the gradients of shared values.
-        )
-    else:
-        map_replicas = functools.partial(
-            jax.pmap,
-            axis_name=axis_name,
-            axis_size=num_learners,
-            devices=_first_devices(num_learners, devices),
-        )
+    layout = lay_out(num_learners, engine, axis_name, devices, mesh)
+    sizes, placement = layout.sizes, layout.sharding
     static = {static_argnums} if isinstance(static_argnums, int) else set(static_argnums)
 
     @functools.wraps(function)
     def run(*arguments):
         """Maps `function` over the leading axis of the non-static arguments, with the engine."""
         arrays = [argument for position, argument in enumerate(arguments) if position not in static]
-        _check_leading_axis(arrays, num_learners)
+        _check_leading_axis(arrays, layout.num_learners)
 
         def per_learner(*arrays):
             """Calls `function` on one replica's arrays, with the static arguments put back."""
@@ -137,34 +123,58 @@ def parallelize(
             return _call_and_check_mutations(function, local_arguments)
 
         def simulate() -> Any:
-            return _on_any_mesh(vmap(per_learner), arrays)
+            return _on_any_mesh(device_layout.map_on_device(per_learner, sizes, {}), arrays)
 
-        if engine == "vmap":
+        if engine == "pmap":
+            ((axis, size),) = sizes.items()
+            on_devices = _first_devices(size, devices)
+            return jax.pmap(per_learner, axis, axis_size=size, devices=on_devices)(*arrays)
+        if layout.num_devices == layout.num_learners:
+            return _shard(per_learner, sizes, placement, arrays) if placement else simulate()
+
+        # Replicas share devices. `measure_traffic` needs to know how separate ones would run.
+        axes = tuple(sizes)
+        if separate_mesh := separate_devices.find_mesh(axes):
+            return _shard(per_learner, sizes, jax.NamedSharding(separate_mesh, jax.P(axes)), arrays)
+        if not jax.sharding.get_abstract_mesh().manual_axes:  # else they are inside one node
+            axis_types = (jax.sharding.AxisType.Auto,) * len(axes)
+            notes.note(notes.SeparateMesh(axes, tuple(sizes.values()), axis_types))
+        if placement is None:
             return simulate()
-        # "auto" has chosen several replicas per device.
-        if num_devices < num_learners:
-            assert isinstance(axis_name, str)  # A tuple comes with a mesh of one device for each.
-            per_device = shared_devices.map_learners(per_learner, num_learners, axis_name)
-            return _share_or_simulate(lambda: map_replicas(per_device)(*arrays), simulate)
-        # `shard_map` leaves each device a leading axis of size 1, whereas `pmap` removes it.
-        if placement is not None:
-            sharded_function = map_replicas(_without_leading_axis(per_learner))
-            return sharded_function(*_shard_leading_axis(arrays, placement))
-        return map_replicas(per_learner)(*arrays)
+        return _share_or_simulate(lambda: _shard(per_learner, sizes, placement, arrays), simulate)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
     if placement is None:
         return jitted
     # On a CPU cluster, this caches the executables on disk; elsewhere it changes nothing.
     jitted = keep_programs(jitted, placement.mesh, static)
-    mapped: Any = _MovingArguments(jitted, placement, static) if is_auto else jitted
+    mapped: Any = _MovingArguments(jitted, placement, static) if engine == "auto" else jitted
     mapped.learner_sharding = placement  # by which `training.fit` reads only this host's data
     return mapped
 
 
+def _shard(
+    function: Callable[..., Any],
+    sizes: Mapping[str, int],
+    placement: jax.NamedSharding,
+    arguments: Sequence[Any],
+) -> Any:
+    """Runs a per-replica function under ``jax.shard_map``, on arguments [replicas, ...]."""
+    mesh_shape = {axis: placement.mesh.shape[axis] for axis in annotations.as_axes(*placement.spec)}
+    mapped = jax.shard_map(
+        device_layout.map_on_device(function, sizes, mesh_shape),
+        mesh=placement.mesh,
+        in_specs=placement.spec,
+        out_specs=placement.spec,
+        axis_names=set(mesh_shape),
+        check_vma=False,  # With the checks, JAX would sum the gradients of shared values.
+    )
+    return mapped(*_shard_leading_axis(arguments, placement))
+
+
 def place(
     tree: Any,
-    num_learners: int,
+    num_learners: int | Mapping[str, int],
     *,
     engine: Engine = "vmap",
     axis_name: AxisName = "learner",
@@ -183,18 +193,17 @@ def place(
         >>> state = gossamer.init_state(jnp.zeros(3), optax.sgd(0.1), key, num_learners=8)
         >>> state = place(state, 8, engine="auto")
     """
-    mesh = _find_mesh_of_axes(axis_name, mesh, engine)
-    engine, num_devices = choose_engine(num_learners, engine, devices, mesh)
-    if engine != "shard_map":
+    sharding = lay_out(num_learners, engine, axis_name, devices, mesh).sharding
+    if sharding is None:
         return tree
-    sharding = learner_sharding(num_devices, axis_name=axis_name, devices=devices, mesh=mesh)
-    other_axes = _list_other_axes(sharding.mesh, axis_name)
+    (replica_axes,) = sharding.spec
+    other_axes = _list_other_axes(sharding.mesh, replica_axes)
 
     def put(leaf: Any) -> jax.Array:
         """Shards the leading axis over the replicas, and keeps the sharding of the other axes."""
         # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf)[1:], other_axes)
-        spec = jax.sharding.PartitionSpec(axis_name, *inside) if any(inside) else sharding.spec
+        spec = jax.P(replica_axes, *inside) if any(inside) else sharding.spec
         return processes.put(leaf, sharding.update(spec=spec))
 
     return jax.tree.map(put, tree)
@@ -226,22 +235,9 @@ def learner_sharding(
         >>> batch.addressable_shards[0].data.shape  # what one device holds
         (1, 32, 3)
     """
-    mesh = _find_mesh_of_axes(axis_name, mesh, "shard_map")
-    # Without either, use the mesh of `jax.set_mesh`; without that, make one with a single axis.
-    if mesh is None and devices is None:
-        mesh = _find_current_mesh()
-    if mesh is None:
-        mesh = jax.sharding.Mesh(
-            np.asarray(_first_devices(num_learners, devices)),
-            annotations.as_axes(axis_name),
-            axis_types=(jax.sharding.AxisType.Auto,),
-        )
-    elif _axes_size(mesh, axis_name) != num_learners:
-        raise ValueError(
-            f"`mesh` must have an axis {axis_name!r} of size {num_learners} (`num_learners`), got "
-            f"{dict(mesh.shape)}. Set `axis_name` to an axis, or a tuple of axes, of that size."
-        )
-    return jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec(axis_name))
+    sharding = lay_out(num_learners, "shard_map", axis_name, devices, mesh).sharding
+    assert sharding is not None
+    return sharding
 
 
 def _find_current_mesh() -> jax.sharding.Mesh | None:
@@ -264,7 +260,8 @@ def _find_mesh_of_axes(
     mesh = _find_current_mesh() if mesh is None else mesh
     if mesh is None or engine not in ("auto", "shard_map"):
         raise ValueError(
-            f"`axis_name` may be a tuple only for the axes of a mesh, got {axis_name}. Pass "
+            f"`axis_name` may be a tuple only for the axes of a mesh, got {axis_name}. Pass the "
+            f"axes' sizes as `num_learners`, as in {dict.fromkeys(axis_name, 2)}, or pass "
             '`mesh=gossamer.make_mesh(sizes, names)` and `engine="shard_map"`.'
         )
     return mesh
@@ -318,7 +315,7 @@ def replicate(
         mesh = getattr(x.sharding, "mesh", None) if is_sharded else None
         if mesh is None or _axes_size(mesh, axis_name) != num_learners:
             return jnp.stack([x] * num_learners)
-        return copy_to_learners(x, mesh, axis_name, _spec_of(x))
+        return copy_to_learners(x, num_learners, mesh, axis_name, _spec_of(x))
 
     return jax.tree.map(copy, tree)
 
@@ -343,7 +340,7 @@ def _replicate_on_mesh(tree: Any, mesh: jax.sharding.Mesh, axis_name: AxisName) 
         # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf), _list_other_axes(mesh, axis_name))
         on_mesh = processes.put(jnp.asarray(leaf), jax.NamedSharding(mesh, inside))
-        return copy_to_learners(on_mesh, mesh, axis_name, inside)
+        return copy_to_learners(on_mesh, num_learners, mesh, axis_name, inside)
 
     return jax.tree.map(copy, tree)
 
@@ -410,12 +407,13 @@ def average(params: Any) -> Any:
 
 
 def copy_to_learners(
-    array: jax.Array, mesh: jax.sharding.Mesh, axis_name: AxisName, spec: Any
+    array: jax.Array, num_learners: int, mesh: jax.sharding.Mesh, axis_name: AxisName, spec: Any
 ) -> jax.Array:
     """Broadcasts an array to [replicas, ...] on a mesh; no device holds more than its shard.
 
     Args:
         array: the value that every replica gets.
+        num_learners: the number of replicas, a multiple of the size of the replica axis.
         mesh: a mesh that has the replica axis.
         axis_name: the name of the replica axis.
         spec: the partition spec of the array within one replica.
@@ -425,13 +423,13 @@ def copy_to_learners(
         # Outside `jax.set_mesh`, the jitted `_broadcast` runs on its input's devices, so the input
         # must be on the mesh already.
         array = processes.put(array, jax.NamedSharding(mesh, inside))
-    return _broadcast(array, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
+    return _broadcast(array, num_learners, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
 
 
-@functools.partial(jax.jit, static_argnames="sharding")
-def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
-    """Adds a leading replica axis, sized by the mesh axes in the first entry of `sharding`."""
-    copies = jnp.broadcast_to(array, (_axes_size(sharding.mesh, sharding.spec[0]), *array.shape))
+@functools.partial(jax.jit, static_argnames=("num_learners", "sharding"))
+def _broadcast(array: jax.Array, num_learners: int, sharding: jax.NamedSharding) -> jax.Array:
+    """Adds a leading replica axis, and shards the result."""
+    copies = jnp.broadcast_to(array, (num_learners, *array.shape))
     if sharding.mesh.explicit_axes:
         return jax.reshard(copies, sharding)
     return jax.lax.with_sharding_constraint(copies, sharding)
@@ -459,8 +457,9 @@ def _check_has_learners(arrays: list[Any]) -> None:
     placed = next((array for array in on_mesh if hasattr(array.sharding, "mesh")), None)
     if placed is None:
         return
-    # An axis that is sharded over "learner" is the replica axis, even with several per device.
-    has_replica_axis = _spec_of(placed)[:1] == ("learner",)
+    # `parallelize` shards the replica axis over its whole mesh, even with several per device.
+    leading_axes = jax.tree.leaves(_spec_of(placed)[:1])
+    has_replica_axis = set(leading_axes) in ({"learner"}, set(placed.sharding.mesh.axis_names))
     if len(placed) > placed.sharding.mesh.size and not has_replica_axis:
         user_warnings.warn(
             f"`average` treats the first dimension of each array as {len(placed)} learners "
@@ -546,16 +545,6 @@ class _MovingArguments:
         return processes.put(leaf, self._placement) if isinstance(leaf, jax.Array) else leaf
 
 
-def _without_leading_axis(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps a function for `shard_map`: squeezes the leading axis of size 1, then restores it."""
-
-    def call(*arguments):
-        arguments = jax.tree.map(lambda x: jax.lax.squeeze(x, [0]), arguments)
-        return jax.tree.map(lambda x: jnp.expand_dims(x, 0), function(*arguments))
-
-    return call
-
-
 def _call_and_check_mutations(function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
     """Calls a function, and raises if it changes a module of ``flax.nnx`` without returning it."""
     nnx = sys.modules.get("flax.nnx")
@@ -614,7 +603,7 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
     if len(available) < num_learners:
         raise ValueError(
             f"`num_learners` must not exceed the number of devices, got {num_learners} replicas on "
-            f'{len(available)} device(s). Use engine="vmap", or on CPU call '
+            f'{len(available)} device(s). Use engine="auto", or on CPU call '
             f"`gossamer.testing.simulate_devices({num_learners})` before creating any array. "
             f'Unlike jax.config.update("jax_num_cpu_devices", {num_learners}), it also gives XLA '
             "enough threads."
@@ -622,15 +611,102 @@ def _first_devices(num_learners: int, devices: Sequence[Any] | None) -> Sequence
     return list(available)[:num_learners]
 
 
-def choose_engine(
-    num_learners: int,
+@dataclasses.dataclass(frozen=True)
+class Layout:
+    """Where the replicas of `parallelize` run."""
+
+    sizes: Mapping[str, int]  # the number of replicas along each named axis
+    num_devices: int  # along these axes
+    sharding: jax.NamedSharding | None  # of a leading replica axis, if ``shard_map`` runs them
+
+    @property
+    def num_learners(self) -> int:
+        """The number of all replicas."""
+        return math.prod(self.sizes.values())
+
+
+def lay_out(
+    num_learners: int | Mapping[str, int],
     engine: Engine,
+    axis_name: AxisName = "learner",
     devices: Sequence[Any] | None = None,
     mesh: jax.sharding.Mesh | None = None,
-) -> tuple[Literal["vmap", "shard_map", "pmap"], int]:
-    """Checks the options; returns the engine that "auto" stands for, and its number of devices."""
-    if num_learners < 1:
+) -> Layout:
+    """Checks the options of `parallelize`, and chooses the devices of the replicas."""
+    mesh = _find_mesh_of_axes(axis_name, mesh, engine)
+    _check_engine(engine, devices, mesh)
+    sizes = _name_axes(num_learners, axis_name, mesh)
+    total = math.prod(sizes.values())
+    if engine == "pmap" and len(sizes) > 1:
+        raise ValueError(f'engine="pmap" maps one axis, got {sizes}. Use engine="auto".')
+    if engine in ("vmap", "pmap"):
+        return Layout(sizes, 1 if engine == "vmap" else total, None)
+
+    mesh_shape = sizes
+    if engine == "auto" and mesh is None:
+        available = jax.devices() if devices is None else devices
+        mesh_shape = device_layout.choose_mesh_shape(sizes, len(available))
+        # Replicas do not share devices if a process would be left without any, nor if the caller
+        # has set a mesh that uses the devices otherwise.
+        used = available[: math.prod(mesh_shape.values())]
+        idle_processes = {x.process_index for x in available} - {x.process_index for x in used}
+        cannot_share = idle_processes or not jax.sharding.get_abstract_mesh().empty
+        if not mesh_shape or (len(used) < total and cannot_share):
+            return Layout(sizes, 1, None)
+    return Layout(sizes, math.prod(mesh_shape.values()), _shard_axes(mesh_shape, devices, mesh))
+
+
+def _name_axes(
+    num_learners: int | Mapping[str, int], axis_name: AxisName, mesh: jax.sharding.Mesh | None
+) -> dict[str, int]:
+    """Returns the number of replicas along each named axis."""
+    if isinstance(num_learners, Mapping):
+        if axis_name != "learner":
+            raise ValueError(
+                f"`num_learners` already names the axes, {tuple(num_learners)}; leave out "
+                "`axis_name`."
+            )
+        sizes = dict(num_learners)
+    elif isinstance(axis_name, str):
+        sizes = {axis_name: num_learners}
+    else:
+        assert mesh is not None  # see `_find_mesh_of_axes`
+        if _axes_size(mesh, axis_name) != num_learners:
+            raise _mesh_error(mesh, axis_name, num_learners)
+        sizes = {axis: mesh.shape[axis] for axis in axis_name}
+    if min(sizes.values(), default=0) < 1:
         raise ValueError(f"`num_learners` must be at least 1, got {num_learners}.")
+    return sizes
+
+
+def _shard_axes(
+    mesh_shape: Mapping[str, int], devices: Sequence[Any] | None, mesh: jax.sharding.Mesh | None
+) -> jax.NamedSharding:
+    """Returns the sharding of a leading axis over mesh axes of these sizes."""
+    axes, sizes = tuple(mesh_shape), tuple(mesh_shape.values())
+    # Without either, use the mesh of `jax.set_mesh`; without that, make one of only these axes.
+    if mesh is None and devices is None:
+        mesh = _find_current_mesh()
+    if mesh is None:
+        grid = np.reshape(_first_devices(math.prod(sizes), devices), sizes)
+        mesh = jax.sharding.Mesh(grid, axes, axis_types=(jax.sharding.AxisType.Auto,) * len(axes))
+    for axis, size in mesh_shape.items():
+        if mesh.shape.get(axis) != size:
+            raise _mesh_error(mesh, axis, size)
+    return jax.NamedSharding(mesh, jax.P(axes))
+
+
+def _mesh_error(mesh: jax.sharding.Mesh, axis_name: AxisName, size: int) -> ValueError:
+    return ValueError(
+        f"`mesh` must have an axis {axis_name!r} of size {size} (`num_learners`), got "
+        f"{dict(mesh.shape)}. Set `axis_name` to an axis, or a tuple of axes, of that size."
+    )
+
+
+def _check_engine(
+    engine: Engine, devices: Sequence[Any] | None, mesh: jax.sharding.Mesh | None
+) -> None:
+    """Raises if the engine is unknown, or cannot use the given devices or mesh."""
     if engine not in get_args(Engine):
         raise ValueError(f'`engine` must be "auto", "vmap", "shard_map" or "pmap", got {engine!r}.')
     if engine == "vmap" and devices is not None:
@@ -645,19 +721,6 @@ def choose_engine(
             )
         if devices is not None:
             raise ValueError("`mesh` already specifies the devices; leave out `devices`.")
-        return "shard_map", num_learners
-    if engine == "vmap":
-        return engine, 1
-    if engine != "auto":
-        return engine, num_learners
-    num_devices = len(jax.devices() if devices is None else devices)
-    if num_devices >= num_learners > 1:  # one device per replica
-        return "shard_map", num_learners
-    # Several replicas per device, unless the caller has set a mesh that uses the devices otherwise.
-    divides_evenly = num_devices > 1 and num_learners % num_devices == 0
-    if divides_evenly and jax.sharding.get_abstract_mesh().empty:
-        return "shard_map", num_devices
-    return "vmap", 1
 
 
 def _check_leading_axis(arguments: Any, num_learners: int) -> None:

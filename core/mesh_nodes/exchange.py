@@ -119,15 +119,14 @@ class Exchange:
                 results = self._update_in_place(gradients, own[1], own[2], own[3] | options)
             return jax.tree.map(lambda is_stacked, x: x[None] if is_stacked else x, is_own, results)
 
-        mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
-        return on_each_node(on_node, mesh, axis_name, differs, is_own)(*operands), is_own
+        return on_each_node(on_node, self._nodes, differs, is_own)(*operands), is_own
 
     def average(self, weights: Arrays) -> Arrays:
         """Returns the mean of some weights [nodes, ...]; each element leaves a node once."""
         layout_of = dict(zip(self._names, self._weight_layouts, strict=True))
         layouts = [layout_of.get(name, _Layout()) for name in weights]
-        mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
-        if mesh.shape[axis_name] == 1:  # XLA cannot partition a sum over an axis of one node.
+        axis_name = self._nodes.axis_name
+        if self._nodes.number == 1:  # XLA cannot partition a sum over an axis of one node.
             return {name: stacked[0] for name, stacked in weights.items()}
 
         def on_node(weights: list[jax.Array]) -> list[jax.Array]:
@@ -137,7 +136,7 @@ class Exchange:
             return _put_back(optax.tree.cast_like(means, weights), layouts)
 
         with jax.named_scope(SCOPE):
-            means = on_each_node(on_node, mesh, axis_name, (True,), False)([*weights.values()])
+            means = on_each_node(on_node, self._nodes, (True,), False)([*weights.values()])
         return dict(zip(weights, means, strict=True))
 
     def _update_in_place(self, gradients: Any, arrays: list[jax.Array], *others: Any) -> Any:
@@ -148,8 +147,9 @@ class Exchange:
         """
         is_on_cpus = self._nodes.mesh.devices.flat[0].platform == "cpu"
         is_large = trees.count_bytes(gradients) >= _LARGE_BYTES
+        is_copied = is_on_cpus and is_large and not self._nodes.share_devices
         # A loop would also make the step compute the gradients of frozen weights.
-        if not (is_on_cpus and is_large and all(self._sharing.differs)):
+        if not (is_copied and all(self._sharing.differs)):
             return self._update(gradients, arrays, *others)
         always = in_place.unknown_truth(jax.lax.axis_index(self._nodes.axis_name))
         return in_place.only_if(always, lambda x: self._update(*x, *others), (gradients, arrays))

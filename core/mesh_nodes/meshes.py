@@ -33,7 +33,9 @@ def make_mesh(
     consecutive machines. In the last case, the remaining axes span the machines within a node.
 
     On a single machine, the mesh uses the local devices. If there are too few, the mesh uses
-    simulated CPU devices, which requires calling this function before any JAX computation.
+    simulated CPU devices, which requires calling this function before any JAX computation. That
+    leaves an accelerator idle: to run several nodes on it, create a mesh that fits the machine, and
+    pass `num_nodes` to `across_nodes`.
 
     Args:
         axis_shapes: the number of nodes, followed by the sizes of the axes within a node.
@@ -216,6 +218,8 @@ def _real_or_simulated_devices(number: int) -> list[Any]:
         )
     user_warnings.warn(
         f"the mesh needs {number} devices, but this machine has only {len(devices)} "
-        f"({devices[0].device_kind}), so the whole mesh is simulated on the CPU."
+        f"({devices[0].device_kind}), so the whole mesh is simulated on the CPU. To train on "
+        f'the accelerator instead, use `gossamer.parallelize(step, sizes, engine="auto")`, or a '
+        "smaller mesh with `gossamer.across_nodes(optimizer, mesh, num_nodes=...)`."
     )
     return simulated[:number]

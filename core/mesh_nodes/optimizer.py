@@ -38,6 +38,8 @@ def across_nodes(
     optimizer: optax.GradientTransformation | optax.MultiSteps,
     mesh: jax.sharding.Mesh,
     axis_name: str = "learner",
+    *,
+    num_nodes: int | None = None,
 ) -> optax.GradientTransformationExtraArgs:
     """Wraps an optimizer for multi-node training, with one data-parallel replica per node.
 
@@ -45,8 +47,8 @@ def across_nodes(
     in `per_node` too. Parameters keep their shapes and shardings.
 
     Use it for a training step that is written for the global batch with ``jax.jit`` and shardings.
-    For ``pmap``-style code, where every array has a leading replica axis, or to simulate many
-    replicas on one device, use `parallelize` with the unwrapped optimizer instead.
+    For ``pmap``-style code, where every array has a leading replica axis, use `parallelize` with
+    the unwrapped optimizer instead.
 
     Wrap the entire optimizer, including gradient clipping and ``optax.MultiSteps``. With
     ``MultiSteps`` as the outermost wrapped transform, only the last microbatch of each update sends
@@ -62,6 +64,10 @@ def across_nodes(
             optimizer, an axis named "learner", or the axis that spans machines. On a single
             machine, the fallback is an axis named "data", "batch", "dp" or "replica", or else the
             first axis.
+        num_nodes: the number of nodes, a multiple of the size of `axis_name`; by default that size.
+            With more, consecutive nodes share a device, with the results of separate ones up to
+            rounding, and the mesh's other axes must have the size 1. So a mesh of a single GPU runs
+            any number of nodes whose state fits its memory.
 
     Returns:
         An optimizer whose state holds a per-node copy of each array that differs between nodes,
@@ -71,9 +77,9 @@ def across_nodes(
     Example:
         >>> mesh = gossamer.make_mesh((1, 1), ("data", "fsdp"))
         >>> sparse = gossamer.sparse_adamw(1e-3)
-        >>> optimizer = gossamer.across_nodes(sparse, mesh)
+        >>> optimizer = gossamer.across_nodes(sparse, mesh, num_nodes=16)
     """
-    given_nodes = Nodes(mesh, axis_name)
+    given_nodes = Nodes(mesh, axis_name, num_nodes)
     if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
         functions: Any = optimizer.init, optimizer.update
         optimizer = optax.GradientTransformationExtraArgs(*functions)
@@ -89,7 +95,8 @@ def across_nodes(
         if shapes not in surveys:
             surveys[shapes] = survey(inner, params, given_nodes)
         found = surveys[shapes]
-        return found, Nodes(mesh, found.axis_name) if axis_name == DEFAULT_AXIS else given_nodes
+        slow_axis = found.axis_name if axis_name == DEFAULT_AXIS else axis_name
+        return found, Nodes(mesh, slow_axis, num_nodes).as_traced()
 
     def init(params: Any) -> Any:
         params = trees.materialize(params)
@@ -143,7 +150,7 @@ def across_nodes(
             inner_state, offsets = anchors.take_out(inner_state, offsets)
         fingerprint = jax.tree.map(jnp.copy, state.node_fingerprint)  # `per_node` sets it too
         state = State(inner_state, num_steps, offsets, counts, fingerprint)
-        return updates, stray_arrays.replicate(state, strays.get(_shapes(weights), ()), mesh)
+        return updates, stray_arrays.replicate(state, strays.get(_shapes(weights), ()), nodes.mesh)
 
     return optax.GradientTransformationExtraArgs(init, update)
 
@@ -304,7 +311,7 @@ def _stack_own(is_own: Any, tree: Any, nodes: Nodes) -> Any:
     def stack_if(is_own: Any, node: Any) -> Any:
         if not jax.tree.leaves(node):
             return None  # a box around what a mask has left out, on which programs trip
-        return stack(node, nodes.mesh, nodes.axis_name) if any(jax.tree.leaves(is_own)) else node
+        return stack(node, nodes) if any(jax.tree.leaves(is_own)) else node
 
     # The flags get the structure of `tree`, with its boxes, so that the two can be mapped.
     is_own = jax.tree.structure(tree).unflatten(jax.tree.leaves(is_own))

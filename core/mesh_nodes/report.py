@@ -4,14 +4,16 @@ The counts come from the collectives in the compiled HLO program. The step is no
 """
 
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import jax
 import numpy as np
+from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
 from ..guards.texts import one_line
 from ..jax_tools import annotations
+from ..replicas import separate_devices
 from ..wire import hlo, notes, volume
 from . import paths
 from .exchange import SCOPE
@@ -109,14 +111,17 @@ def measure_traffic(
     float32 there. If one machine holds several nodes, the report also shows the traffic that leaves
     the machine, assuming that a collective sends each byte between machines only once.
 
+    If replicas share devices, as under `parallelize` or with `num_nodes` of `across_nodes`, the
+    report shows what separate ones would send. The step is then compiled for as many CPU devices.
+
     Args:
         step: a function returned by ``jax.jit``, ``nnx.jit`` or ``eqx.filter_jit``, with or without
-            `per_node`, or by ``jax.pmap``.
+            `per_node`, or by `parallelize` or ``jax.pmap``.
         *arguments: the positional arguments of `step`, sharded as in training.
         mesh: the device mesh used for training. Without a mesh, as with ``pmap``, each device
-            counts as a node.
+            counts as a node. A step of `parallelize` needs none.
         axis_name: the inter-node mesh axis. It is detected automatically for a step wrapped in
-            `per_node`.
+            `per_node`. For several axes of `parallelize`, it defaults to the first.
         **keywords: the keyword arguments of `step`.
 
     Returns:
@@ -135,8 +140,16 @@ def measure_traffic(
             "`mesh` must be given for a step wrapped in `per_node`, so that `measure_traffic` "
             "knows which devices belong to each node."
         )
-    jaxpr, lowered = _lower(step, arguments, keywords)
-    noted = notes.read(jaxpr)
+    jaxpr, lower = _trace(step, arguments, keywords)
+    noted = notes.read(jaxpr.jaxpr)
+    separate = next((x for x in noted if isinstance(x, notes.SeparateMesh)), None)
+    if separate is None or (mesh is not None and mesh.axis_names != separate.names):
+        lowered = lower()
+    else:  # Replicas that share a device send each other nothing.
+        mesh = separate_devices.make_mesh(separate)
+        arguments, keywords = jax.tree.map(lambda x: _move_type(x, mesh), (arguments, keywords))
+        jaxpr, lowered = _lower_separately(step, arguments, keywords, mesh)
+        noted = notes.read(jaxpr.jaxpr)
     if axis_name == "learner":
         axis_name = next((x.name for x in noted if isinstance(x, notes.SlowAxis)), axis_name)
     nodes = None if mesh is None else Nodes(mesh, axis_name)
@@ -177,12 +190,14 @@ def measure_traffic(
     )
 
 
-def _lower(step: Any, arguments: Any, keywords: Any) -> tuple[Any, jax.stages.Lowered]:
-    """Returns the traced and the lowered program of a step."""
+def _trace(
+    step: Any, arguments: Any, keywords: Any
+) -> tuple[ClosedJaxpr, Callable[[], jax.stages.Lowered]]:
+    """Returns the traced program of a step, and a function that lowers it."""
     if hasattr(step, "trace"):
         traced = step.trace(*arguments, **keywords)
         traced = getattr(traced, "traced", traced)  # nnx wraps the stages of JAX
-        return traced.jaxpr.jaxpr, traced.lower()
+        return traced.jaxpr, traced.lower
     if not hasattr(step, "lower"):
         raise TypeError(
             f"`step` must be compiled, got {type(step).__name__}. Pass `jax.jit(step)`, with the "
@@ -193,13 +208,44 @@ def _lower(step: Any, arguments: Any, keywords: Any) -> tuple[Any, jax.stages.Lo
     kinds = jax.Array, np.ndarray, jax.ShapeDtypeStruct
     arrays = {place: leaf for place, leaf in enumerate(leaves) if isinstance(leaf, kinds)}
 
-    def call(arrays: dict[int, Any]) -> None:
+    def call(arrays: dict[int, Any]) -> list[jax.Array]:
         positional, named = structure.unflatten(arrays.get(i, x) for i, x in enumerate(leaves))
-        step(*positional, **named)
+        results = step(*positional, **named)
+        return [leaf for leaf in jax.tree.leaves(results) if isinstance(leaf, jax.Array)]
 
-    lowered = step.lower(*arguments, **keywords)
-    lowered = getattr(lowered, "lowered", lowered)  # equinox wraps the stages of JAX
-    return jax.make_jaxpr(call)(arrays).jaxpr, lowered
+    def lower() -> jax.stages.Lowered:
+        lowered = step.lower(*arguments, **keywords)
+        return getattr(lowered, "lowered", lowered)  # equinox wraps the stages of JAX
+
+    return jax.make_jaxpr(call)(arrays), lower
+
+
+def _move_type(leaf: Any, mesh: jax.sharding.Mesh) -> Any:
+    """Returns the type of an array on another mesh with the same axes; other leaves as they are."""
+    if not isinstance(leaf, jax.Array | jax.ShapeDtypeStruct):
+        return leaf
+    sharding = jax.NamedSharding(mesh, getattr(leaf.sharding, "spec", jax.P()))
+    return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype, sharding=sharding, weak_type=leaf.weak_type)
+
+
+def _lower_separately(
+    step: Any, arguments: Any, keywords: Any, mesh: jax.sharding.Mesh
+) -> tuple[ClosedJaxpr, jax.stages.Lowered]:
+    """Traces and lowers a step for a mesh on which each replica has its own device."""
+    try:
+        with separate_devices.pretend(mesh):
+            jaxpr, _ = _trace(step, arguments, keywords)
+            # The shardings of the step's `jax.jit` name the real devices, so they are left out.
+            # Arguments without an explicit sharding are replicated: reading them sends nothing.
+            types = [_move_type(jax.ShapeDtypeStruct.like(x), mesh) for x in jaxpr.in_avals]
+            return jaxpr, jax.jit(jaxpr_as_fun(jaxpr)).lower(*types)
+    except Exception as error:  # JAX's errors for other meshes and platforms have many classes.
+        error.add_note(
+            "gossamer: since the replicas share devices, `measure_traffic` compiles the step for "
+            f"{mesh.size} CPU devices. For that, write shardings inside the step as `jax.P(...)` "
+            "without a mesh, and replace operations that need an accelerator."
+        )
+        raise
 
 
 def _assign_devices(num_devices: int, nodes: Nodes | None) -> np.ndarray:

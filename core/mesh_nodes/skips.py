@@ -71,7 +71,7 @@ def init(params: Any, nodes: Nodes) -> Any:
         counts = named_array(counts, (SKIPS,))
     elif annotations.is_variable(box):
         counts = annotations.rename(jax.tree.map(lambda _: counts, box), lambda _: (None,))
-    return stack(counts, nodes.mesh, nodes.axis_name)
+    return stack(counts, nodes)
 
 
 def advance(counts: jax.Array, gradients: Sequence[jax.Array | None]) -> jax.Array:
@@ -100,11 +100,13 @@ def warn_in_step(
     """Returns the counts [nodes, 3]; a node whose streak has just grown long warns on its host."""
 
     def on_device(counts: jax.Array) -> jax.Array:
-        excess = counts[0, _IN_A_ROW] - np.array(_STREAKS, np.int32)
-        is_due = jnp.any((excess >= 0) & (excess < num_updates))
+        """Takes the counts [nodes on this device, 3], and reports the first that is due."""
+        excess = counts[:, _IN_A_ROW, None] - np.array([_STREAKS], np.int32)
+        are_due = jnp.any((excess >= 0) & (excess < num_updates), axis=1)
+        is_due = jnp.any(are_due)
         for axis in nodes.inner_axes:
             is_due &= jax.lax.axis_index(axis) == 0
-        node = jax.lax.axis_index(nodes.axis_name)
+        node = jax.lax.axis_index(nodes.axis_name) * len(counts) + jnp.argmax(are_due)
         warn = functools.partial(_warn_p.bind, counts, node, names=tuple(names))
         return jax.lax.cond(is_due, warn, lambda: counts)
 
@@ -133,13 +135,14 @@ def _lower(context: mlir.LoweringRuleContext, *operands: Any, names: tuple[Path,
         return operands[:1]
 
     def warn(counts: Any, node: Any) -> np.ndarray:
-        (own,) = np.asarray(counts)
+        counts = np.asarray(counts)
+        own = counts[int(node) % len(counts)]
         name = one_line(paths.show(names[own[_CULPRIT]])) if names else ""
         _LOG.warning(
             f"gossamer: node {int(node)} has skipped {own[_IN_A_ROW]} gradients in a row and is "
             f"not training: the gradient of {name or 'a weight'} is not finite. {_ADVICE}"
         )
-        return own[None]
+        return counts
 
     # A pure callback, since one with an effect would slow down every call of the step.
     def call(counts: jax.Array, node: jax.Array) -> jax.Array:

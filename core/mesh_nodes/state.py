@@ -31,6 +31,7 @@ from jax.core import Tracer
 
 from .. import learners
 from ..jax_tools import annotations
+from .mapping import Nodes
 from .paths import Path, as_path
 
 PER_NODE = "per_node"
@@ -192,7 +193,7 @@ def find_placements(params: Any, inner_axes: tuple[str, ...]) -> dict[Path, Plac
     }
 
 
-def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stacked]:
+def stack(node: Any, nodes: Nodes) -> dict[str, Stacked]:
     """Turns an array or box `node` into per-replica state, ``{PER_NODE: Stacked(copies, ...)}``.
 
     An array [8, 16] with the spec ``P("fsdp", None)`` becomes [replicas, 8, 16] with the spec
@@ -201,9 +202,9 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
     """
     _register_with_flax()
     (array,) = jax.tree.leaves(node)
-    inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
+    axis_name, inner_axes = nodes.axis_name, nodes.inner_axes
     inner_spec = actual_spec(node, inner_axes)
-    copies = learners.copy_to_learners(array, mesh, axis_name, inner_spec)
+    copies = learners.copy_to_learners(array, nodes.number, nodes.mesh, axis_name, inner_spec)
     placement = find_placement(node, inner_axes)
 
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.

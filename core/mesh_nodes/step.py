@@ -11,6 +11,7 @@ from typing import Any
 
 import jax
 
+from ..wire import notes
 from . import (
     agreement,
     batches,
@@ -46,6 +47,7 @@ def per_node(
     local_batch: bool = False,
     accumulators: str | Collection[str] = (),
     warn_if_stalled: bool | None = None,
+    num_nodes: int | None = None,
 ) -> Callable[..., Any]:
     """Wraps a training step so that each node computes gradients on its shard of the batch.
 
@@ -96,6 +98,8 @@ def per_node(
             gradients. The warning needs a host callback, which JAX can neither cache nor serialize.
             So None means True, unless the persistent compilation cache is enabled, or the program
             has imported ``jax.experimental.serialize_executable`` by the time the step is traced.
+        num_nodes: the number of nodes, as for `across_nodes`. Only a step that does not receive the
+            optimizer's state needs it, such as one that only fills `accumulators`.
 
     Returns:
         A function with the same arguments as `step`.
@@ -111,7 +115,7 @@ def per_node(
         >>> step = jax.jit(gossamer.per_node(step, mesh, batch="rows"))
         >>> weights, state = step(jnp.ones(3), optimizer.init(jnp.ones(3)), jnp.ones((8, 3)))
     """
-    given_nodes = Nodes(mesh, axis_name)
+    nodes_of_mesh = Nodes(mesh, axis_name, num_nodes)
     if mean_every is not None and mean_every < 1:
         raise ValueError(f"`mean_every` must be at least 1, got {mean_every}.")
     if batch_axis < 0:
@@ -128,7 +132,7 @@ def per_node(
     # Without the attributes of `step`: if it is jitted, they would lead past this function.
     @functools.wraps(step, updated=())
     def run(*arguments: Any, **keywords: Any) -> Any:
-        call = Call(step, arguments, keywords)
+        call, given_nodes = Call(step, arguments, keywords), nodes_of_mesh.as_traced()
         examples = batches.find_examples(call.arrays, batch_roots, batch_axis)
         agreement.warn_if_processes_differ(call.arrays, examples, batch_axis, given_nodes)
         totals = own_sums.find_arguments(call.arrays, accumulator_names, given_nodes)
@@ -141,7 +145,9 @@ def per_node(
                 f"keys {sorted(unknown)}."
             )
         updates = find_calls(traced.jaxpr.jaxpr)
-        nodes = _agree_on_nodes(given_nodes, axis_name, list(updates))
+        nodes = _agree_on_nodes(given_nodes, axis_name, list(updates), call.arrays)
+        if nodes.share_devices:
+            notes.note(nodes.describe_separate_mesh())
 
         _check_own_state(call.arrays, nodes)
         given = division.Arguments(
@@ -179,18 +185,24 @@ def _as_set(names: str | Collection[str]) -> set[str]:
     return {names} if isinstance(names, str) else set(names)
 
 
-def _agree_on_nodes(given: Nodes, axis_name: str, updates: list[UpdateCall]) -> Nodes:
-    """Returns the nodes of the step's optimizers, which need not be named a second time."""
-    nodes = updates[0].nodes if updates and axis_name == DEFAULT_AXIS else given
+def _agree_on_nodes(
+    given: Nodes, axis_name: str, updates: list[UpdateCall], arrays: Arrays
+) -> Nodes:
+    """Returns the nodes of the step's optimizers, which need not be described a second time."""
+    if not updates:  # An evaluation may still get the optimizer's state, with a row for each node.
+        number = next((len(x) for path, x in arrays.items() if state.is_per_node(path)), 0)
+        fits_mesh = number > 0 and number % given.num_positions == 0
+        return Nodes(given.mesh, given.axis_name, number) if fits_mesh else given
+    slow_axis = updates[0].nodes.axis_name if axis_name == DEFAULT_AXIS else axis_name
     for other in (update.nodes for update in updates):
-        if (other.mesh, other.axis_name) != (given.mesh, nodes.axis_name):
+        if (other.mesh, other.axis_name) != (given.mesh, slow_axis):
             raise ValueError(
                 "`across_nodes` and `per_node` must use the same mesh and inter-node axis, got "
-                f"axis {other.axis_name!r} of {other.mesh} and axis {nodes.axis_name!r} of "
+                f"axis {other.axis_name!r} of {other.mesh} and axis {slow_axis!r} of "
                 f"{given.mesh}. Pass the same mesh to both, and set `axis_name` in "
                 "`across_nodes`; `per_node` uses that axis by default."
             )
-    return nodes
+    return updates[0].nodes
 
 
 def _check_own_state(arrays: Arrays, nodes: Nodes) -> None:

@@ -127,6 +127,9 @@ def _without_mesh() -> Any:
 
 
 def _list_axes(nodes: Nodes) -> dict[str, int]:
+    """Returns the size of each axis that an optimizer may name as the one between the nodes."""
+    if nodes.share_devices:
+        return dict.fromkeys((*nodes.mesh.axis_names, DEFAULT_AXIS), nodes.number)
     return {**nodes.mesh.shape, DEFAULT_AXIS: nodes.number}
 
 

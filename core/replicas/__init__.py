@@ -9,6 +9,12 @@ Communication:
     in_place        large arrays without a second copy
     branches        the types of means inside conditional wrappers
 
+Several replicas on one device:
+
+    device_layout     which replicas each device holds
+    shared_devices    collectives within and between such devices
+    separate_devices  the same step on a device for each replica, to count its traffic
+
 What is left out of an exchange:
 
     frozen          arrays that an optax mask freezes

@@ -20,7 +20,7 @@ A replica is one data-parallel worker. Simulated replicas are those of ``jax.vma
 import jax
 import jax.numpy as jnp
 
-from ..jax_tools import accelerators
+from ..jax_tools import accelerators, annotations
 from . import shared_devices, surroundings
 
 # About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
@@ -136,6 +136,11 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     All replicas have the same step, so their maximum equals it. With a batched step, ``jax.vmap``
     would compute every step-dependent branch for every replica.
     """
-    if shared_devices.are_shared():
-        step = jax.lax.pmax(step, shared_devices.LOCAL_AXIS)
-    return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step
+    local_axes = shared_devices.list_local_axes()
+    # A ``jax.vmap`` of the user's may bind the axis too.
+    local_axes += tuple(
+        axis
+        for axis in annotations.as_axes(axis_name)
+        if surroundings.are_simulated(axis) and axis not in local_axes
+    )
+    return jax.lax.pmax(step, local_axes) if local_axes else step

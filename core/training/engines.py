@@ -116,7 +116,7 @@ def describe_devices(config: LearnersConfig) -> str:
     if config.engine == "threads":
         used = 1 if config.algorithm == "delay_by_one" else min(number, len(devices))
     else:
-        _, used = learners.choose_engine(number, config.engine)
+        used = learners.lay_out(number, config.engine).num_devices
     where = "the only device" if len(devices) == 1 else f"{used} of {len(devices)} devices"
     line = f"{who} on {where} ({devices[0].device_kind})."
     if used >= len(devices):

@@ -63,7 +63,15 @@ class SlowAxis(NamedTuple):
     name: str
 
 
-Fact = Gradients | Miss | Difference | Cause | SlowAxis
+class SeparateMesh(NamedTuple):
+    """The mesh on which replicas that now share devices would each have their own."""
+
+    names: tuple[str, ...]
+    sizes: tuple[int, ...]
+    axis_types: tuple[jax.sharding.AxisType, ...]
+
+
+Fact = Gradients | Miss | Difference | Cause | SlowAxis | SeparateMesh
 
 
 class _Name(str):

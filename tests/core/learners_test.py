@@ -234,11 +234,11 @@ def test_average_takes_learners_from_devices():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("number", "spreads"), [(1, False), (2, True), (9, False)])
-def test_auto_takes_devices_where_there_are_enough(number, spreads):
+@pytest.mark.parametrize(("number", "num_devices"), [(1, 1), (2, 2), (9, 3), (11, 1), (16, 8)])
+def test_auto_takes_as_many_devices_as_can_share_the_replicas(number, num_devices):
     run = learners.parallelize(lambda x: x + 1, number, engine="auto")
     result = run(jnp.zeros(number))
-    assert len(result.sharding.device_set) == (number if spreads else 1)
+    assert len(result.sharding.device_set) == num_devices
 
 
 def draw(n):

@@ -18,7 +18,7 @@ from jax.extend.core import JaxprEqn
 from jax.interpreters import batching
 
 from ...jax_tools import annotations, jaxprs
-from ..mapping import MAPPED, Nodes
+from ..mapping import MAPPED, Nodes, on_each_local_node
 from ..partitioning import conversions, shardings
 from ..partitioning.distributions import Distribution, Kind, shape_of, type_of
 from ..partitioning.evaluation import evaluate
@@ -39,7 +39,7 @@ def run_map(equation: JaxprEqn, body: Plan, operands: Sequence[Any], nodes: Node
             return evaluate(body, arrays, manual)
 
         in_axes = tuple(None if held is None else 0 for held in dealt)
-        results = jax.vmap(of_position, in_axes, 0, _POSITIONS, nodes.number)(*arrays)
+        results = jax.vmap(of_position, in_axes, 0, _POSITIONS, nodes.num_positions)(*arrays)
         return [x[0] if held is None else x for x, held in zip(results, joined, strict=True)]
 
     @jax.custom_batching.custom_vmap
@@ -50,13 +50,13 @@ def run_map(equation: JaxprEqn, body: Plan, operands: Sequence[Any], nodes: Node
 
     @on_node.def_vmap
     def on_all(size: int, is_batched: list[Any], node: jax.Array, operands: list[Any]) -> Any:
-        def on_device(*blocks: jax.Array) -> tuple[jax.Array, ...]:
+        def on_node_rows(*blocks: jax.Array) -> tuple[jax.Array, ...]:
             own = [x[0] if is_row else x for x, is_row in zip(blocks, is_batched[1], strict=True)]
             return tuple(result[None] for result in of_positions(*own))
 
         inside = functools.partial(_inside_node, nodes)
         mapped = jax.shard_map(
-            on_device,
+            on_each_local_node(on_node_rows, nodes, tuple(is_batched[1]), True),
             mesh=nodes.mesh,
             in_specs=tuple(map(inside, in_specs, is_batched[1])),
             out_specs=tuple(inside(spec, True) for spec in out_specs),
@@ -119,7 +119,7 @@ def _find_blocks(nodes: Nodes, variable: Any, spec: jax.P) -> Distribution | Non
 
 def _to_positions(nodes: Nodes, array: Any, held: Distribution | None) -> jax.Array:
     array = jnp.asarray(array)
-    return array if held is None else conversions.deal(array, held, nodes.number)
+    return array if held is None else conversions.deal(array, held, nodes.num_positions)
 
 
 def _inside_node(nodes: Nodes, spec: jax.P, is_stacked: bool) -> jax.P:

@@ -59,7 +59,7 @@ def apart(
             own = [x[0] if is_row else x for x, is_row in zip(arrays, is_batched[1], strict=True)]
             return [result[None] for result in function(own)]
 
-        results = on_each_node(run, nodes.mesh, nodes.axis_name, (is_batched[1],), True)(operands)
+        results = on_each_node(run, nodes, (is_batched[1],), True)(operands)
         return results, [True] * len(results)
 
     return on_node(jax.lax.axis_index(MAPPED), list(operands))
@@ -113,7 +113,7 @@ def _own_parts(stacked: jax.Array, held: Distribution, nodes: Nodes) -> jax.Arra
         part = jax.lax.dynamic_index_in_dim(dealt, node[0], held.dimension + 1)
         return part.reshape(1, *before, rounds * held.block, *after)
 
-    on_all = on_each_node(cut, nodes.mesh, nodes.axis_name, (True, True), True)
+    on_all = on_each_node(cut, nodes, (True, True), True)
     return on_all(stacked, jnp.arange(nodes.number))
 
 

@@ -57,7 +57,7 @@ def bind(
     run = functools.partial(jaxprs.bind, without_types(equation))
     if name in _SENDING_UNDER_VMAP and not is_whole:
         results = conversions.apart(run, operands, nodes)
-    elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
+    elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.num_positions:
         results = _on_every_node(run, operands, nodes)
     elif name in REJECTION_SAMPLERS:
         results = keep_whole(run(operands), nodes)
@@ -134,7 +134,7 @@ def _on_every_node(run: Any, operands: Sequence[Any], nodes: Nodes) -> Sequence[
 
     @on_node.def_vmap
     def on_all(size: int, is_batched: Any, node: jax.Array, operands: Any) -> Any:
-        results = on_each_node(run, nodes.mesh, nodes.axis_name, (False,), False)(operands)
+        results = on_each_node(run, nodes, (False,), False)(operands)
         return list(results), [False] * len(results)
 
     return on_node(jax.lax.axis_index(MAPPED), list(operands))
