@@ -49,9 +49,9 @@ def main(words: list[str]) -> int:
     folder = arguments.run
     if folder.exists() and not folder.is_dir():
         raise ValueError(f"{folder} is a file; give `--run` a folder for the results.")
-    show("1. Training an image classifier (Fashion-MNIST) on simulated nodes:\n")
     from ._quickstart import report, training
 
+    show(f"1. Training an image classifier (Fashion-MNIST), {training.describe_devices()}:\n")
     methods = training.list_methods()
     outputs = [folder / name for name in (_PAGE, *map(training.name_file, methods))]
     with (

@@ -105,6 +105,7 @@ def parallelize(
         return split_step.jit_parts(function, map_part, donate_argnums)
     layout = lay_out(num_learners, engine, axis_name, devices, mesh)
     sizes, placement = layout.sizes, layout.sharding
+    pmap_devices = _first_devices(layout.num_learners, devices) if engine == "pmap" else None
     static = {static_argnums} if isinstance(static_argnums, int) else set(static_argnums)
 
     @functools.wraps(function)
@@ -127,8 +128,7 @@ def parallelize(
 
         if engine == "pmap":
             ((axis, size),) = sizes.items()
-            on_devices = _first_devices(size, devices)
-            return jax.pmap(per_learner, axis, axis_size=size, devices=on_devices)(*arrays)
+            return jax.pmap(per_learner, axis, axis_size=size, devices=pmap_devices)(*arrays)
         if layout.num_devices == layout.num_learners:
             return _shard(per_learner, sizes, placement, arrays) if placement else simulate()
 

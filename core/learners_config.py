@@ -49,6 +49,9 @@ Scheme = Literal[
 _SCHEME_ALIASES = {"sparse_power_sgd": "low_rank", "plain_power_sgd": "power_sgd"}
 
 
+ASYNCHRONOUS_ENGINES = "threads", "ray"
+
+
 @dataclass(frozen=True)
 class LearnersConfig:
     """Data-parallel replicas: their number, algorithm and engine.
@@ -80,9 +83,9 @@ class LearnersConfig:
     engine: Annotated[
         Literal["auto", "vmap", "shard_map", "pmap", "threads", "ray"],
         spellings.flag("--engine"),
-    ] = "vmap"
-    """`vmap` simulates all replicas on one device; `shard_map` and `pmap` use one device per
-    replica; `auto` spreads the replicas evenly over the devices. `threads` and `ray` train
+    ] = "auto"
+    """`auto` spreads the replicas evenly over the devices that exist; `vmap` keeps them all on one
+    device; `shard_map` and `pmap` use one device per replica. `threads` and `ray` train
     asynchronously with AD-PSGD, in threads or Ray actors; a step then means `number` updates by any
     workers. On the cluster at RAY_ADDRESS, as many workers run as currently fit. Both engines also
     support `delay_by_one`, which needs all workers in every step."""
@@ -104,7 +107,7 @@ class LearnersConfig:
     @property
     def asynchronous(self) -> bool:
         """Whether learners do not wait for each other."""
-        return self.engine in ("threads", "ray")
+        return self.engine in ASYNCHRONOUS_ENGINES
 
     def check(self) -> None:
         """Raises a ValueError if an option is out of range, or if options conflict."""
@@ -138,7 +141,7 @@ class LearnersConfig:
                 raise ValueError(
                     f"`learners.{name}` must be {' or '.join(map(repr, values))} with the engine "
                     f"{self.engine}, whose learners average while they compute, got "
-                    f"{getattr(self, name)!r}; leave it out, or choose the engine vmap."
+                    f"{getattr(self, name)!r}; leave it out, or choose the engine auto."
                 )
         if self.engine == "ray":
             from .asynchrony._ray_cluster import require_ray

@@ -3,7 +3,7 @@
     python examples/four_bits_on_nodes.py --nodes 4 --steps 100
     python examples/four_bits_on_nodes.py --nodes 2 --steps 200    # goes on from the checkpoint
 
-Those nodes are simulated. For two processes, on one machine or two with a shared folder:
+Those nodes share the devices. For two processes, on one machine or two with a shared folder:
 
     python examples/four_bits_on_nodes.py --cluster localhost:12345,2,0 &
     python examples/four_bits_on_nodes.py --cluster localhost:12345,2,1
@@ -12,6 +12,7 @@ Copy this file, and replace `Net` and `read`. docs/two_machines.md explains its 
 """
 
 import argparse
+import math
 from pathlib import Path
 
 import flax.linen as nn
@@ -52,9 +53,10 @@ def load_batch(data, step, mesh):
     return [jax.make_array_from_process_local_data(by_rows, x[own_rows]) for x in data]
 
 
-def train(model, data, mesh, num_steps, checkpoints):
+def train(model, data, mesh, num_nodes, num_steps, checkpoints):
     """Trains up to a step, from the latest checkpoint on; returns the mean of the nodes."""
-    tx = gossamer.across_nodes(gossamer.diloco(3e-3, sync_every=SYNC_EVERY), mesh)
+    tx = gossamer.diloco(3e-3, sync_every=SYNC_EVERY)
+    tx = gossamer.across_nodes(tx, mesh, num_nodes=num_nodes)
 
     def loss_of(params, inputs, labels):
         logits = model.apply(params, inputs)
@@ -94,13 +96,16 @@ def main():
         nodes = options.nodes or jax.process_count()
         shape = nodes, jax.device_count() // nodes
     else:
-        shape = options.nodes or 2, 1
+        nodes = options.nodes or 2
+        shape = math.gcd(nodes, jax.device_count()), 1
     mesh = gossamer.make_mesh(shape, ("data", "device"))
+    if jax.process_index() == 0:
+        print(f"Training {nodes} nodes on {jax.devices()[0].device_kind}")
 
     images = gossamer.vision.open_data("fashion")
     model = gossamer.quantize(Net())
     checkpoints = options.run.absolute() / "checkpoints"
-    params = train(model, read(images.train), mesh, options.steps, checkpoints)
+    params = train(model, read(images.train), mesh, nodes, options.steps, checkpoints)
 
     if jax.process_index() == 0:
         file = options.run / "model.safetensors"

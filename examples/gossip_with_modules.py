@@ -8,6 +8,8 @@ Each function below trains the same perceptron on four nodes in a ring, in its l
 other optimizer of gossamer, such as `diloco`, can take the place of `dpsgd`.
 """
 
+import math
+
 import equinox as eqx
 import flax.linen as nn
 import jax
@@ -19,7 +21,7 @@ from flax import nnx
 import gossamer
 
 NODES, STEPS = 4, 400
-MESH = gossamer.make_mesh((NODES,), ("data",))  # simulated, unless there are four devices
+MESH = gossamer.make_mesh((math.gcd(NODES, jax.device_count()),), ("data",))  # shared by the nodes
 GOSSIP = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(NODES))
 
 
@@ -47,7 +49,6 @@ def train_linen(tx):
     params = model.init(jax.random.key(0), jnp.zeros((1, 2)))
     state = tx.init(params)
     for seed in range(STEPS):
-        # Simulated nodes share a few cores, so none may run ahead into later steps.
         params, state = step(params, state, draw(seed))
     return model.bind(gossamer.mean_model(params, state))
 
@@ -87,9 +88,10 @@ def train_equinox(tx):
 def main():
     """Prints the accuracy of each network."""
     x, y = draw(STEPS, number=10_000)  # a seed that training does not use
+    print("Training on", jax.devices()[0].device_kind)
     with jax.set_mesh(MESH):
         for train in (train_linen, train_nnx, train_equinox):
-            network = train(gossamer.across_nodes(GOSSIP, MESH))
+            network = train(gossamer.across_nodes(GOSSIP, MESH, num_nodes=NODES))
             print(f"{train.__name__:14}{np.mean((network(x)[:, 0] > 0) == y):.1%} right")
 
 

@@ -46,7 +46,8 @@ def train(
 ) -> Tree:
     """Trains adapters on one window per node and step; returns them with the base weights."""
     optimizer = make_optimizer(options.optimizer, options.learning_rate, options.steps)
-    tx = gossamer.across_nodes(optimizer, mesh)
+    nodes = max(2, mesh.size)  # A single device runs two nodes.
+    tx = gossamer.across_nodes(optimizer, mesh, num_nodes=nodes)
 
     def loss_of(adapters: Tree, base: Tree, batch: jax.Array) -> jax.Array:
         logits = model({"base": base, "adapters": adapters}, batch[:, :-1])
@@ -62,11 +63,12 @@ def train(
         return jax.make_array_from_callback(array.shape, sharding, lambda index: array[index])
 
     def load_batch(number: int) -> jax.Array:
-        return place(windows[(number * mesh.size + np.arange(mesh.size)) % len(windows)], "data")
+        return place(windows[(number * nodes + np.arange(nodes)) % len(windows)], "data")
 
     step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))
     frozen, adapters = jax.tree.map(place, (base, llama.init_adapters(base, options.rank)))
     state = tx.init(adapters)
+    print(f"Training {nodes} nodes on {jax.devices()[0].device_kind}")
     for number in range(options.steps):
         adapters, state, loss = step(adapters, state, frozen, load_batch(number))
         print(f"step {number + 1}: loss {float(loss):.3f}", flush=True)
@@ -177,7 +179,8 @@ def main() -> None:
         parser.error(f"{options.output} must be a .gguf file in an existing folder.")
     if options.cluster:
         processes.join(options.cluster)  # before anything else uses JAX
-    mesh = gossamer.make_mesh((jax.device_count() if options.cluster else 2,), ("data",))
+    num_devices = jax.device_count() if options.cluster else min(2, jax.device_count())
+    mesh = gossamer.make_mesh((num_devices,), ("data",))
     try:
         config, base, tokenizer = llama.load(options.model)
         windows = read_windows(options.text, tokenizer, options.length)

@@ -5,7 +5,7 @@
 A node is one learner on several devices. Each of them keeps a shard of every matrix and of its
 momentum, and takes a part of the node's batch; the compiler gathers a matrix where it is needed and
 sums its gradient. Between nodes only neighbors exchange weights, each device its own shard, which
-suits slow links. On a CPU the program simulates its eight devices.
+suits slow links. Sharding needs real devices: with fewer than eight, the CPU simulates them.
 """
 
 import jax
@@ -35,6 +35,7 @@ def loss(params, batch):
 def main():
     """Trains, and prints what a device holds."""
     mesh = gossamer.make_mesh((NODES, DEVICES), ("data", "fsdp"))
+    print("Training on", mesh.devices.flat[0].device_kind)
     local = optax.sgd(0.03, momentum=0.9)
     gossip = gossamer.dpsgd(local, gossamer.topology.ring(NODES))
     tx = gossamer.across_nodes(gossip, mesh)

@@ -1,4 +1,4 @@
-"""The tour's programs run as they are printed, under `shard_map` and under `pmap`."""
+"""The tour's programs run as they are printed: on one device, under `shard_map` and `pmap`."""
 
 import re
 import subprocess
@@ -35,7 +35,8 @@ def apply_diff(program, diff):
 
 
 LOOP, DATASET, RESNET = find_blocks("python")
-LOOPS = {"shard_map": LOOP, "pmap": apply_diff(LOOP, *find_blocks("diff"))}
+SHARD_MAP, PMAP = (apply_diff(LOOP, diff) for diff in find_blocks("diff"))
+LOOPS = {"one_device": LOOP, "shard_map": SHARD_MAP, "pmap": PMAP}
 PROMISED = read_percentages("".join(find_blocks("text")))
 # The choice of sparse coordinates amplifies the rounding differences between processors.
 TOLERANCE_POINTS = 3
@@ -84,11 +85,11 @@ def test_the_resnet_reaches_the_printed_accuracy(tmp_path, monkeypatch):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("loop", ["shard_map", "pmap"])
+@pytest.mark.parametrize("loop", LOOPS)
 def test_a_shallow_resnet_learns_in_a_few_steps(loop, tmp_path):
     shallow = replace_once(RESNET, '"resnet18"', '"resnet6"')
     shallow = replace_once(
-        shallow, "steps=150, batch_per_device=16", "steps=15, batch_per_device=4"
+        shallow, "steps=150, batch_per_replica=16", "steps=15, batch_per_replica=4"
     )
     printed = read_percentages(run(tmp_path, LOOPS[loop], FORBID_THE_BUCKET, DATASET, shallow))
     assert printed["test"] > 25  # Guessing gives 10%.

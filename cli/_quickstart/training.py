@@ -8,6 +8,7 @@ Only the numbered lines differ from an ordinary flax and optax training script.
 
 import dataclasses
 import functools
+import math
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -140,8 +141,9 @@ def train(
     model: nn.Module, method: Method, on_score: Callable[[Score], None]
 ) -> tuple[Any, list[Score], float]:
     """Returns the trained weights, the validation curve, and the bytes sent per node and step."""
-    mesh = gossamer.make_mesh((NODES,), ("data",))  # 2: simulated, unless there are four devices
-    optimizer = gossamer.across_nodes(method.optimizer, mesh)  # 3
+    # 2: the nodes share the devices that exist, so one GPU is enough.
+    mesh = gossamer.make_mesh((math.gcd(NODES, jax.device_count()),), ("data",))
+    optimizer = gossamer.across_nodes(method.optimizer, mesh, num_nodes=NODES)  # 3
     training, development, _ = read_splits()
 
     def train_step(params: Any, state: Any, batch: Split) -> tuple[Any, Any]:
@@ -168,7 +170,7 @@ def train(
 
     curve, weights = [], params
     for number in range(1, STEPS + 1):
-        # Simulated nodes share a few cores, so none may run ahead into later steps.
+        # Several CPU devices may share a few cores, so none may run ahead into later steps.
         params, state = jax.block_until_ready(step(params, state, draw_batch(number)))
         if number % score_every == 0 or number == STEPS:
             # DiLoCo's `params` are those of the last round's end, and cost no traffic to score.
@@ -208,8 +210,14 @@ def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print)
     return Result(method.name, curve, sent_bytes, file, file.stat().st_size, float(accuracy))
 
 
+def describe_devices() -> str:
+    """Tells where the nodes run."""
+    return f"{NODES} simulated nodes on {jax.devices()[0].device_kind}"
+
+
 def main() -> None:
     """Trains with each method, and saves the models in a new folder."""
+    print(describe_devices())  # noqa: T201
     folder = Path(tempfile.mkdtemp(prefix="models-", dir="."))
     for method in list_methods():
         result = run(method, folder)

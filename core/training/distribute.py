@@ -215,19 +215,18 @@ def learner_step(
     compression: CompressionConfig,
     *,
     learning_rate: optax.Schedule,
-    log_every: int,
     num_parts: int = 1,
     curvature: bool = True,
     statistics_decay: float | None = None,
-    consensus_every: int | None = None,
+    consensus_every: int = 1,
     global_messages: bool = True,
     varying_shapes: bool = False,
 ) -> Callable[..., Any]:
     """One learner's step, see `training.train_step`, with the configured diagnostics.
 
-    `learning_rate` and `curvature` go to `landscape.diagnose`. Without `consensus_every`, simulated
-    learners measure their consensus distance at every step, others at every log line.  Without
-    `global_messages` those measurements and the diagnostics are the only ones.
+    `learning_rate` and `curvature` go to `landscape.diagnose`. Without `global_messages`, the
+    diagnostics and the measurement of the consensus distance, once in `consensus_every` steps, are
+    the only messages between all learners.
     """
     loss = noisy_loss(loss, learners)
     diagnostics, every = None, learners.diagnose_every
@@ -237,14 +236,13 @@ def learner_step(
         diagnostics = landscape.diagnose(
             loss, learning_rate=learning_rate, every=every, curvature=curvature
         )
-    every = consensus_every or (1 if learners.engine == "vmap" else log_every)
     step = loop.train_step(
         loss,
         optimizer,
         axis_name="learner",
         num_parts=num_parts,
         diagnostics=diagnostics,
-        consensus_every=every,
+        consensus_every=consensus_every,
         statistics_decay=statistics_decay,
         global_messages=global_messages,
         varying_shapes=varying_shapes,
@@ -256,7 +254,7 @@ def learner_step(
     def measured(state: Any, inputs: Any) -> tuple[Any, dict[str, Any]]:
         state, metrics = advance(state, inputs)
         return state, metrics | {
-            "consensus_distance": sampled_consensus_distance(state, every, "learner")
+            "consensus_distance": sampled_consensus_distance(state, consensus_every, "learner")
         }
 
     return SplitStep(step.gradient, measured) if isinstance(step, SplitStep) else measured

@@ -66,7 +66,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         step = step_of_learner(task, config, loss)
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
-    if task.saves_memory and engine == "vmap":
+    if task.saves_memory and learners.lay_out(number, engine).num_devices == 1:
         step = _jit_frugally(program, task)
     else:
         step = program(task.loss)
@@ -96,7 +96,6 @@ def step_of_learner(task: Task, config: RunConfig, loss: Callable[..., Any]) -> 
         config.learners,
         config.compression,
         learning_rate=task.schedule,
-        log_every=config.log_every,
         num_parts=task.num_parts,
         curvature=task.curvature,
         statistics_decay=task.statistics_decay,

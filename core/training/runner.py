@@ -26,6 +26,7 @@ from rich.console import Console
 from .. import learners, processes
 from ..files import whole_file
 from ..guards.texts import show
+from ..learners_config import ASYNCHRONOUS_ENGINES
 from ..runs import checkpoint, data_digest, folder_lock, run_folder
 from ..runs.data_digest import Digests
 from ..runs.run_folder import Upgrade
@@ -267,7 +268,17 @@ def _described(config: Any) -> Any:
 def _free(config: RunConfig, folder: str | Path) -> list[str]:
     """The options that may change when a run is resumed."""
     names = ["elastic", "patience", "readers", *(["number"] if config.learners.elastic else [])]
+    # The synchronous engines have the same state, and differ only in the devices that they use.
+    if not config.learners.asynchronous and not _was_asynchronous(folder):
+        names.append("engine")
     return _unsaid(folder) + [f"learners.{name}" for name in names]
+
+
+def _was_asynchronous(folder: str | Path) -> bool:
+    """Whether the run in a folder, if there is one, began with an asynchronous engine."""
+    if not (Path(folder) / "config.json").exists():
+        return False
+    return run_folder.read_config(folder).get("learners", {}).get("engine") in ASYNCHRONOUS_ENGINES
 
 
 def _unsaid(folder: str | Path) -> list[str]:

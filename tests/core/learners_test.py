@@ -301,7 +301,7 @@ def test_bad_arguments_are_refused():
 
 @pytest.mark.parametrize("engine", DEVICE_ENGINES)
 def test_too_few_devices_name_the_remedy(engine):
-    remedy = r'9 replicas on 8.*engine="vmap".*"jax_num_cpu_devices", 9\)'
+    remedy = r'9 replicas on 8.*engine="auto".*"jax_num_cpu_devices", 9\)'
     with pytest.raises(ValueError, match=remedy):
         learners.parallelize(shift, 9, engine=engine)
 
@@ -398,7 +398,7 @@ def test_parallelize_numbers_replicas_over_several_axes(kind):
     assert learners.average(sums) == 7
     with pytest.raises(ValueError, match="or a tuple of axes, of that size"):
         learners.parallelize(sum_within_sites, 4, **options)
-    with pytest.raises(ValueError, match="Pass `mesh="):
+    with pytest.raises(ValueError, match="sizes as `num_learners`.* pass `mesh="):
         learners.parallelize(sum_within_sites, 8, axis_name=names)
 
 

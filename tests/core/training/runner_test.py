@@ -256,3 +256,21 @@ def test_real_learners_of_delay_by_one_take_the_simulated_steps(engine, tmp_path
     np.testing.assert_allclose(
         train(engine).state.params["x"], train("vmap").state.params["x"], 1e-6
     )
+
+
+@pytest.mark.slow
+def test_a_run_resumes_on_other_devices_but_not_asynchronously(tmp_path):
+    def open_with(engine):
+        config = Config(LearnersConfig(topology="complete", engine=engine))
+        runner.open_run(config, tmp_path, {})
+        return config
+
+    config = open_with("vmap")
+    task = dataclasses.replace(make_task(config), num_steps=20)
+    runner.train(task, config, tmp_path, show_progress=False)
+    config = open_with("auto")
+    state = runner.train(make_task(config), config, tmp_path, show_progress=False).state
+    assert len(state.step.devices()) == 4
+    np.testing.assert_allclose(state.params["x"].mean(), 1.5 + 3.5 * 0.9**60, rtol=1e-5)
+    with pytest.raises(ValueError, match="engine"):
+        open_with("threads")
