@@ -90,7 +90,7 @@ LOOPS = {
     for number, block in enumerate(
         re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
     )
-    if "make_mesh(" in block and re.search(r"^ *for .*:$", block, re.M)
+    if re.search(r"make_mesh\(|parallelize\(", block) and re.search(r"^ *for .*:$", block, re.M)
 }
 
 
@@ -109,6 +109,8 @@ def test_a_loop_on_several_devices_runs_1000_steps(name, tmp_path, monkeypatch):
     program = with_long_loops(LOOPS[name])
     if name.startswith("two_machines"):  # which takes its length and devices from the environment
         monkeypatch.setenv("NUM_STEPS", "1000")
+        program = "import gossamer; gossamer.testing.simulate_devices(4)\n" + program
+    elif "make_mesh(" not in program:  # `parallelize` takes the devices that exist
         program = "import gossamer; gossamer.testing.simulate_devices(4)\n" + program
     done = run(program, 0, tmp_path)
     assert done.returncode == 0, done.stderr

@@ -91,7 +91,8 @@ def callback_is_free(nodes: Nodes) -> bool:
     options, device = jax.config.values, nodes.mesh.devices.flat[0]
     if options["jax_enable_compilation_cache"] and options["jax_compilation_cache_dir"]:
         return False
-    return device.platform == "cpu" or device in jax.devices()  # not a topology to compile for
+    # An accelerator would wait for the host in every step, to decide the branch around it.
+    return device.platform == "cpu"
 
 
 def warn_in_step(

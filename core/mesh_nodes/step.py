@@ -95,9 +95,10 @@ def per_node(
             accumulates gradients across calls. These arrays need a leading axis with one entry per
             node. Inside the step, each node sees only its entry.
         warn_if_stalled: whether to log a warning when a node has skipped 20 consecutive non-finite
-            gradients. The warning needs a host callback, which JAX can neither cache nor serialize.
-            So None means True, unless the persistent compilation cache is enabled, or the program
-            has imported ``jax.experimental.serialize_executable`` by the time the step is traced.
+            gradients. The warning needs a host callback, which stalls an accelerator, and which JAX
+            can neither cache nor serialize. So None means True only on CPUs, and not if the
+            persistent compilation cache is enabled, or if the program has imported
+            ``jax.experimental.serialize_executable`` by the time the step is traced.
         num_nodes: the number of nodes, as for `across_nodes`. Only a step that does not receive the
             optimizer's state needs it, such as one that only fills `accumulators`.
 

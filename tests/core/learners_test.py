@@ -398,7 +398,7 @@ def test_parallelize_numbers_replicas_over_several_axes(kind):
     assert learners.average(sums) == 7
     with pytest.raises(ValueError, match="or a tuple of axes, of that size"):
         learners.parallelize(sum_within_sites, 4, **options)
-    with pytest.raises(ValueError, match="sizes as `num_learners`.* pass `mesh="):
+    with pytest.raises(ValueError, match=r"sizes as `num_learners`.* pass `mesh="):
         learners.parallelize(sum_within_sites, 8, axis_name=names)
 
 
