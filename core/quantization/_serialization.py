@@ -19,6 +19,7 @@ from ._tracing.editions import Edition
 from ._tracing.layouts import Axes, Layout
 from ._tracing.stored import MergedAdapter, Stored, StoredInFormat, StoredWithClips
 from .native.packed_codes import PackedCodes
+from .native.smoothing import SwitchedSmoothing
 from .policy import decode_quantizer, encode_quantizer
 from .tensor import Quantized
 
@@ -46,7 +47,7 @@ _UNCHANGED = (lambda x: x,) * 2
 @functools.cache
 def register() -> None:
     """Makes the nodes of quantized parameters known to `jax.export`."""
-    for kind in Stored, StoredWithClips, StoredInFormat, Quantized, PackedCodes:
+    for kind in Stored, StoredWithClips, StoredInFormat, Quantized, PackedCodes, SwitchedSmoothing:
         _register(kind)
 
 

@@ -316,10 +316,7 @@ class QuantizedFunction:
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
             self.plan.complete(shapes)  # Fills in missing decisions, and checks the shapes.
-            # Weights are rotated before quantization, which would turn structural zeros, as of a
-            # causal matrix, into noise. Exempt such weights, and warn if it is too late for that.
             self.plan.find_zeros(_arrays_by_path(params), again=True)
-            self.plan.examine(_arrays_by_path(params), again=True)
         with_lora = self.plan.merge_adapters(_arrays_by_path(params))
         adapters = self.plan.find_adapters()
 
@@ -329,11 +326,10 @@ class QuantizedFunction:
                 return attach_clips(leaf, clips_by_name.get(leaf.site, {}))
             name = join(path)
             leaf = with_lora.get(name, leaf)
-            recipe = self.plan.find(name, shapes[name]) if name in shapes else None
+            recipe = self.plan.for_packing(name, leaf) if name in shapes else None
             if not isinstance(recipe, Recipe):
                 return leaf
             input_clips = self._find_input_clips(name, recipe, clips_by_name)
-            recipe = self.plan.keep_zeros(name, recipe)  # unrotated, if the weight is exempt
             recipe = recipe.merging(name, adapters)  # records the merged adapter, if any
             return Trainable(leaf, clips_by_name.get(name, {}), input_clips, recipe)
 
@@ -358,7 +354,7 @@ class QuantizedFunction:
         `clips` are None for `init`, which has yet to calibrate them.
         """
         plan = self.plan
-        plan.note_call(_arrays_by_path(params))  # Finds the weights that must not be rotated.
+        plan.note_call(_arrays_by_path(params))
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         # `init` often sees full weights, and training sees shards. So while only `init` has run,
         # the decisions are provisional, and a later call may overrule them.
@@ -369,7 +365,7 @@ class QuantizedFunction:
         return traced
 
     def _record_decisions(self, traced: Traced, params: Any) -> None:
-        """Adds a traced call's decisions to the plan, and reports weights that quantize poorly."""
+        """Adds a traced call's decisions to the plan, and reports weights that stay in float."""
         plan = self.plan
         if not has_weights(params):
             plan.check(traced.types)  # Raises if the policy's rules do not fit the parameters.
@@ -386,8 +382,6 @@ class QuantizedFunction:
             # of each weight by abstract evaluation, which is too slow for every call.
             paths = {name: name for name in traced.types}  # The trace names weights by their paths.
             plan.log_hidden_uses(traced.survey, paths)
-        # Warn of weights whose zeros the Hadamard rotation before quantization destroys.
-        plan.examine(_arrays_by_path(params))
 
     def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:
         """Runs a function that cannot be traced, because its Python code reads array values."""

@@ -106,7 +106,6 @@ class Call:
             own = {key: x for key in choices if (x := self._undecided[key]).plan is plan}
             plan.record({(x.name, x.value.shape): choices[key] for key, x in own.items()})
             plan.log_hidden_uses(self._survey, {key: x.name for key, x in own.items()})
-            plan.examine({x.name: x.value for x in own.values()})
         return all(
             first == choices[key] or (isinstance(first, str) and isinstance(choices[key], str))
             for key, first in self._first_choices.items()

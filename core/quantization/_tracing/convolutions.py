@@ -31,6 +31,7 @@ from ...kernels.choice import native_on_cpu
 from ..granularity import TENSOR
 from ..native import convolution
 from ..native.packed_codes import GROUP, PackedCodes
+from ..native.smoothing import Smoothing, factors_of, split, with_factors
 from ..precision import in_model_dtype
 from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, dequantize, mark, unmarked_matmul
@@ -160,10 +161,10 @@ def convolve(
     if smoothing is None:
         smoothing = jnp.ones(math.ceil(codes.shape[0] / GROUP) * GROUP, codes.scale.dtype)
     if by_pixel:  # The mean gives all taps the same gradient, so they stay equal in training.
-        smoothing = smoothing.reshape(-1, channels).mean(0)
+        smoothing = with_factors(smoothing, factors_of(smoothing).reshape(-1, channels).mean(0))
     fused = quantizer if is_fused(quantizer) else None
     plan = _Plan(window, tap_order, stored.rotation, by_pixel, fused, dtype)
-    x = x.astype(smoothing.dtype)
+    x = x.astype(factors_of(smoothing).dtype)
     inputs = Quantized(x, jnp.ones((), x.dtype)) if fused else quantizer.codes(clips, x)
     with mark(name, stored.codes, Quantized(x, x, quantizer.bits)):
         return _convolve_once_traced(plan, inputs, codes, smoothing, numbers)
@@ -220,7 +221,7 @@ def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, Any, Any]:
 
 @functools.partial(lasting_jvp, nondiff_argnums=(0,))
 def _convolve(
-    plan: _Plan, inputs: Quantized, codes: Quantized, smoothing: jax.Array, numbers: Any
+    plan: _Plan, inputs: Quantized, codes: Quantized, smoothing: Smoothing, numbers: Any
 ) -> jax.Array:
     """Convolves in integers; the platform is chosen when the program is compiled.
 
@@ -241,11 +242,12 @@ def _convolve(
 def _convolve_jvp(plan: _Plan, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
     # Straight-through estimator for the rounding of the inputs.
     def in_floats(
-        inputs: Quantized, codes: Quantized, smoothing: jax.Array, numbers: Any
+        inputs: Quantized, codes: Quantized, smoothing: Smoothing, numbers: Any
     ) -> jax.Array:
         if numbers is None:
-            unrotated = rotate(dequantize(codes).T, plan.rotation).T
-            numbers = unrotated * jnp.resize(smoothing, (len(unrotated),))[:, None]
+            factors, is_rotated = split(smoothing)
+            unrotated = rotate(dequantize(codes).T, plan.rotation, is_rotated).T
+            numbers = unrotated * jnp.resize(factors, (len(unrotated),))[:, None]
         return _convolve_floats(plan, dequantize(inputs), numbers)
 
     return _convolve(plan, *primals), jax.jvp(in_floats, primals, tangents)[1]
@@ -255,7 +257,7 @@ _convolve_once_traced = jax.jit(_convolve, static_argnums=0)  # for all layers o
 
 
 def _convolve_in_kernel(
-    plan: _Plan, codes: Quantized, smoothing: jax.Array, x: jax.Array
+    plan: _Plan, codes: Quantized, smoothing: Smoothing, x: jax.Array
 ) -> jax.Array:
     """Convolves `x`, ``[batch, ..., channels]``, with the native C++ routine for CPUs.
 
@@ -278,7 +280,7 @@ def _convolve_in_kernel(
 
 
 def _convolve_in_xla(
-    plan: _Plan, codes: Quantized, smoothing: jax.Array, x: jax.Array
+    plan: _Plan, codes: Quantized, smoothing: Smoothing, x: jax.Array
 ) -> jax.Array:
     if plan.quantizer is None:
         return _convolve_codes_in_xla(plan, x, codes)
@@ -312,7 +314,7 @@ def _convolve_floats(plan: _Plan, x: jax.Array, matrix: jax.Array) -> jax.Array:
     return in_model_dtype(run, plan.dtype)(x, kernel)
 
 
-def _round_rows(plan: _Plan, rows: jax.Array, smoothing: jax.Array) -> Quantized:
+def _round_rows(plan: _Plan, rows: jax.Array, smoothing: Smoothing) -> Quantized:
     """Smooths and rotates ``[rows, in]``, and rounds each row with a scale of its own."""
     assert plan.quantizer is not None
     return round_rows(
@@ -328,7 +330,7 @@ def _convolve_codes_in_xla(plan: _Plan, x: jax.Array, codes: Quantized) -> jax.A
 
 
 def _round_pixels_in_xla(
-    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
+    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: Smoothing
 ) -> jax.Array:
     """Convolves by `PIXELS`. Scales differ within a patch, so the sums are in float."""
     pixels = _round_rows(plan, x.reshape(-1, x.shape[-1]), smoothing)
@@ -336,12 +338,13 @@ def _round_pixels_in_xla(
 
 
 def _round_patches_in_xla(
-    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
+    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: Smoothing
 ) -> jax.Array:
     """Convolves by `PATCHES`, as a product of integers."""
     patches = gather_patches(x, plan.window)[..., np.argsort(plan.tap_order), :]
     rows = patches.reshape(-1, math.prod(patches.shape[-2:]))  # [patches, taps x channels]
     rows = jnp.pad(rows, ((0, 0), (0, codes.shape[0] - rows.shape[1])))
     unpacked = codes.replace(codes.codes.astype(jnp.int8))
-    y = unmarked_matmul(_round_rows(plan, rows, smoothing[: codes.shape[0]]), unpacked)
+    smoothing = with_factors(smoothing, factors_of(smoothing)[: codes.shape[0]])
+    y = unmarked_matmul(_round_rows(plan, rows, smoothing), unpacked)
     return y.reshape(*patches.shape[:-2], -1)

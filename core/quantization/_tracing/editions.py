@@ -30,6 +30,7 @@ class Edition(enum.IntEnum):
     V0_10 = 5  # differs only for tables that are looked up by columns
     V0_11 = 6
     V0_12 = 7
+    V0_13 = 8
 
     @property
     def recognizes_buffers(self) -> bool:
@@ -131,9 +132,14 @@ class Edition(enum.IntEnum):
         return self >= Edition.V0_12
 
     @property
-    def keeps_structural_zeros(self) -> bool:
-        """A triangular or banded matrix is not rotated."""
-        return self >= Edition.V0_12
+    def reads_zeros_once(self) -> bool:
+        """A weight that is triangular or banded before training is never rotated."""
+        return self == Edition.V0_12
+
+    @property
+    def counts_zeros(self) -> bool:
+        """A matrix is not rotated while a twentieth of its weights are zero."""
+        return self >= Edition.V0_13
 
     @property
     def merges_lora(self) -> bool:

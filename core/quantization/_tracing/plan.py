@@ -51,7 +51,6 @@ from . import (
     constants,
     lora,
     recipes,
-    structure,
     tensor_parallelism,
     weights,
     zeros,
@@ -111,8 +110,6 @@ class Plan(Opaque):
     _array_ids: Mapping[str, int] = types.MappingProxyType({})  # the arrays that it read last
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # complex matrices matching a rule
-    _examined: frozenset[str] = frozenset()  # the weights whose values `examine` has read
-    _warned_weights: frozenset[str] = frozenset()  # the weights that `examine` has warned of
 
     def __init__(
         self,
@@ -326,41 +323,17 @@ class Plan(Opaque):
             shapes = {**self._shapes, **self._complex}
             self._has_warned = recipes.warn_of_floats(self.policy, shapes, by_name)
 
-    def examine(self, params: Mapping[str, Any], *, again: bool = False) -> None:
-        """Warns of weights whose structure the Hadamard rotation destroys; see `structure`.
-
-        Traced values are skipped. Reading values takes time, so each weight is examined once,
-        unless `again`. No weight is reported twice.
-        """
-        skipped = self._warned_weights if again else self._examined
-        to_examine = {}
-        for name, value in params.items():
-            if name in skipped or not constants.is_at_hand(value):
-                continue
-            decision = self.keep_zeros(name, self.find(name, value.shape))
-            if isinstance(decision, Recipe):
-                to_examine[name] = value, decision
-        self._examined |= {*to_examine}
-        # Shards of the outputs rescale their inputs separately, and so may differ from the full
-        # weight.
-        output_sharded = [
-            name for name, (_, recipe) in to_examine.items() if self._joins_outputs(name, recipe)
-        ]
-        self._warned_weights |= structure.warn_of_losses(to_examine, output_sharded)
-
-    def _joins_outputs(self, name: str, recipe: Recipe) -> bool:
-        """Whether `recipe` is for a full weight that was trained in shards of its output axis."""
-        shard = self._shards.get(name)
-        if shard is None or not isinstance(shard.decision, Recipe):
-            return False
-        num_shard_outputs = shard.decision.layout.matrices[-1]
-        return num_shard_outputs < recipe.layout.matrices[-1]
+    def for_packing(self, name: str, value: Any) -> Decision | None:
+        """Returns the decision with which a full weight gets the quantized values of training."""
+        decision, shard = self.find(name, value.shape), self._shards.get(name)
+        decision = self.keep_zeros(name, decision)
+        if shard is None or not shard.is_part_of(value.shape) or not isinstance(decision, Recipe):
+            return decision
+        trained = shard._replace(decision=self.keep_zeros(name, shard.decision))
+        return trained.join_exactly(value, name) or decision
 
     def note_call(self, params: Mapping[str, Any]) -> None:
-        """Records, before a call runs, whether it trains and which weights must not be rotated.
-
-        The Hadamard rotation would fill structural zeros, as of a causal matrix, with errors.
-        """
+        """Records, before a call runs, whether it trains."""
         self._is_training = _is_differentiating()
         # The first training call fixes which weights are exempt, so it reads their values even if
         # an earlier call has read the same arrays. Once training has begun, this does nothing.
@@ -373,12 +346,11 @@ class Plan(Opaque):
         self._has_trained = True
 
     def find_zeros(self, params: Mapping[str, Any], *, again: bool) -> None:
-        """Exempts weights with structural zeros from the rotation, until training has begun.
+        """Under the rules of 0.12.0, exempts patterns of zeros from the rotation before training.
 
-        The rotation would fill the zeros of a triangular or banded matrix with errors. Reading the
-        values takes time, so the same array is read only once, unless `again`.
+        Reading the values takes time, so the same array is read only once, unless `again`.
         """
-        if self._has_trained or not self.edition.keeps_structural_zeros:
+        if self._has_trained or not self.edition.reads_zeros_once:
             return
         # Only `Stepped` quantizers rotate their weights.
         rotated = {
@@ -402,11 +374,7 @@ class Plan(Opaque):
     def keep_zeros[AnyDecision: Decision | None](
         self, name: str, decision: AnyDecision
     ) -> AnyDecision:
-        """Returns a weight's decision as it is applied: unrotated, if it has structural zeros.
-
-        The rotation would destroy such zeros, as of a causal matrix. The plan records decisions
-        without this change, since calls on shapes alone cannot see the values.
-        """
+        """Returns a weight's decision as it is applied: unrotated, if `find_zeros` says so."""
         if name in self._unrotated and isinstance(decision, Recipe):
             return dataclasses.replace(decision, rotates=False)
         return decision
@@ -684,23 +652,20 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
     parameters = {key: x for key, x in by_path.items() if isinstance(x, Parameter)}
     # Submodules may have different plans. Go by identity, since unlike plans can compare equal.
     plans = {id(x.plan): x.plan for x in parameters.values()}
-    merged_values, merged_recipes = {}, {}
+    merged_values, final_recipes = {}, {}
     for plan in plans.values():
         # A plan knows a weight by its `name`, which may differ from its key in `by_path`.
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
         values = {name: parameters[key].value for name, key in keys.items()}
         plan.complete({name: x.shape for name, x in values.items() if plan.covers(name, x)})
-        # The values may have changed since a call last read them.
         plan.find_zeros(values, again=True)
-        plan.examine(values, again=True)
 
-        for name, value in plan.merge_adapters(values).items():
-            merged_values[keys[name]] = value
-        # A recipe records the merged adapter, so that calls of the packed model can be checked.
-        adapters = plan.find_adapters()
-        for name in adapters.keys() & keys.keys():
-            if isinstance(recipe := parameters[keys[name]].decision, Recipe):
-                merged_recipes[keys[name]] = recipe.merging(name, adapters)
+        merged, adapters = plan.merge_adapters(values), plan.find_adapters()
+        merged_values |= {keys[name]: value for name, value in merged.items()}
+        for name, value in (values | merged).items():
+            if isinstance(recipe := plan.for_packing(name, value), Recipe):
+                # It records the merged adapter, so that calls of the packed model can be checked.
+                final_recipes[keys[name]] = recipe.merging(name, adapters)
 
     has_quantized_entries = len(parameters) < len(by_path)
     if not has_quantized_entries:
@@ -710,7 +675,7 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
     for key, parameter in parameters.items():
         if isinstance(decision := parameter.decision, Recipe | Grid):
             merged = parameter._replace(value=merged_values.get(key, parameter.value))
-            replacements[key] = merged.with_rounding(merged_recipes.get(key, decision))
+            replacements[key] = merged.with_rounding(final_recipes.get(key, decision))
     return replacements
 
 

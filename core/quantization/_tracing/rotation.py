@@ -1,5 +1,9 @@
 """The Hadamard rotation of weights before their quantization; `stored` has the equations.
 
+The rotation gives all inputs of a block the same error, so it would turn the zeros of a causal or
+pruned matrix into small weights. Hence a matrix is not rotated while at least a twentieth of its
+weights are zero. Every call counts them anew, so the result depends on the current weights alone.
+
 Terms:
 
     rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
@@ -31,10 +35,11 @@ import numpy as np
 from ...jax_tools.jaxprs import WEIGHT_BASIS, mark_matrices
 from ..formats._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
+from ..native.smoothing import Smoothing, SwitchedSmoothing
 from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions
-from .editions import CURRENT_EDITION, Edition
+from .editions import Edition
 from .layouts import Layout
 from .sharding import gather_last_axis
 from .stored import UNUSED_HALVINGS, Stored, basis_blocks, show_non_finite, to_code_basis
@@ -44,6 +49,9 @@ _MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on valid
 # inputs. For an input whose weights are this many times smaller, the error exceeds the weights.
 _MAX_UNEVENNESS = 16
 MIN_WIDE_OUTPUTS = 8  # with fewer, all weights of an input can be that small by chance
+# From this share of zeros on, a matrix is not rotated. Each of eight shards of a triangular matrix
+# has more, and a dequantized 8-bit checkpoint has a few percent.
+_MIN_SHARE_OF_ZEROS = 0.05
 
 
 class Blocks(NamedTuple):
@@ -78,9 +86,7 @@ def draw_signs(number: int) -> np.ndarray:
     return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
 
 
-def find_input_factors(
-    matrices: jax.Array, taps: int = 1, padding: int = 0, edition: Edition = CURRENT_EDITION
-) -> jax.Array:
+def _find_input_factors(mean_squares: jax.Array, blocks: Blocks, edition: Edition) -> jax.Array:
     """Returns powers of two ``[..., in]`` that multiply the inputs and divide their weights.
 
     An input feature in small units, such as grams among kilograms, is large and has tiny weights.
@@ -89,17 +95,12 @@ def find_input_factors(
     An input whose weights are all zero may have any size, so it gets the smallest factor.
 
     Args:
-        matrices: ``[..., in, out]``.
-        taps: the number of equal parts of the inputs that must get the same factors.
-        padding: the number of last inputs that only fill a group.
+        mean_squares: ``[..., in]``, of each input's weights.
+        blocks: the division of the inputs. All taps get the same factors.
         edition: the rules to follow.
     """
-    *stack, inputs, outputs = matrices.shape
-    if outputs < MIN_WIDE_OUTPUTS and not edition.balances_all_inputs:
-        return jnp.ones((*stack, inputs), matrices.dtype)
-    # The mean square of each input's weights, [..., in / taps], averaged over the taps.
-    mean_squares = gather_last_axis(jnp.square(matrices).mean(-1))
-    mean_squares = mean_squares.reshape(*stack, taps, -1).mean(-2)
+    (*stack, inputs), (padding, taps, _) = mean_squares.shape, blocks
+    mean_squares = mean_squares.reshape(*stack, taps, -1).mean(-2)  # [..., in / taps]
     # The smallest that is not zero: zeros, as of padding, say nothing about an input's units.
     smallest = jnp.where(mean_squares > 0, mean_squares, jnp.inf).min(-1, keepdims=True)
     largest, mean = mean_squares.max(-1, keepdims=True), mean_squares.mean(-1, keepdims=True)
@@ -115,8 +116,53 @@ def find_input_factors(
         has_zero_weights = (mean_squares == 0) & (largest > 0)
         is_unused = has_zero_weights & jnp.broadcast_to(is_real_input, mean_squares.shape)
         halvings = jnp.where(is_unused, UNUSED_HALVINGS, halvings)
-    factors = 1 / (1 << halvings).astype(matrices.dtype)  # exactly 2^-halvings
+    factors = 1 / (1 << halvings).astype(mean_squares.dtype)  # exactly 2^-halvings
     return jnp.tile(factors, taps)
+
+
+def _measure_inputs(matrices: jax.Array) -> tuple[jax.Array, jax.Array]:
+    """Returns the sum of squares and the number of zeros of each input's weights, ``[..., in]``."""
+    terms = jnp.square(matrices), (matrices == 0).astype(matrices.dtype)
+
+    def in_two_passes() -> tuple[jax.Array, jax.Array]:  # faster on a CPU
+        return terms[0].sum(-1), terms[1].sum(-1)
+
+    def in_one_pass() -> tuple[jax.Array, jax.Array]:
+        start = (np.zeros((), matrices.dtype),) * 2
+        add_pairs = functools.partial(jax.tree.map, jax.lax.add)
+        return jax.lax.reduce(terms, start, add_pairs, [matrices.ndim - 1])
+
+    return jax.lax.platform_dependent(cpu=in_two_passes, default=in_one_pass)
+
+
+def _find_smoothing(
+    matrices: jax.Array, blocks: Blocks, balances_inputs: bool, edition: Edition
+) -> Smoothing:
+    """Returns the factors for the inputs of padded matrices, and whether each matrix is rotated."""
+    *stack, inputs, outputs = matrices.shape
+    squares, zeros = map(gather_last_axis, _measure_inputs(matrices))
+    is_rotated = None
+    if edition.counts_zeros:
+        padding_zeros = blocks.padding * outputs
+        min_zeros = _MIN_SHARE_OF_ZEROS * (inputs * outputs - padding_zeros)
+        is_rotated = zeros.sum(-1, keepdims=True) < padding_zeros + min_zeros
+
+    # Random signs, the same for each tap (spatial position) of a convolution kernel.
+    signs = np.tile(draw_signs(inputs // blocks.taps), blocks.taps)
+    # Dividing by the square root makes the Hadamard transform orthonormal.
+    factors = jnp.broadcast_to(signs / math.sqrt(blocks.rotation), (*stack, inputs))
+    if is_rotated is not None:
+        factors = jnp.where(is_rotated, factors, jnp.broadcast_to(signs, factors.shape))
+    if balances_inputs and (outputs >= MIN_WIDE_OUTPUTS or edition.balances_all_inputs):
+        # Measure each input by its nonzero weights alone. One with few of them, as at the tip of a
+        # triangular matrix, would otherwise seem to have tiny weights.
+        skips_zeros = edition.counts_zeros or blocks.rotation == 1
+        mean_squares = squares / (jnp.maximum(outputs - zeros, 1) if skips_zeros else outputs)
+        # Every device needs all factors, for its activations.
+        factors = gather_last_axis(factors * _find_input_factors(mean_squares, blocks, edition))
+    if is_rotated is None:
+        return factors
+    return SwitchedSmoothing(factors, is_rotated.astype(jnp.int32))
 
 
 @functools.partial(
@@ -147,35 +193,24 @@ def round_rotated(
         layout: how the parameter is arranged as matrices ``[..., in, out]``.
         convolution: how a convolution with this weight runs, or "" for a matmul.
         balances_inputs: whether inputs with tiny weights are rescaled before the rotation.
-        rotates: False leaves out the Hadamard transform, for a weight whose zeros must stay zero.
+        rotates: False leaves out the Hadamard transform whatever the values, as 0.12.0 could.
         edition: the release whose rules apply.
         packs: whether to bit-pack the codes. If not, the result can only be dequantized, by
             `stored.all_numbers`, and not multiplied.
     """
-    *stack, inputs, _ = layout.matrices
-    padding, taps, rotation = cut_inputs(layout, convolution)
-    rotation = rotation if rotates else 1
-    # Random signs, the same for each tap (spatial position) of a convolution kernel.
-    signs = np.tile(draw_signs((inputs + padding) // taps), taps)
-    # [..., in]. Dividing by the square root makes the Hadamard transform orthonormal.
-    smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
+    blocks = cut_inputs(layout, convolution)
+    rotation = blocks.rotation if rotates else 1
     matrices = mark_matrices(layout.arrange(parameter)).astype(jnp.float32)  # [..., in, out]
-    matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
-    if balances_inputs:
-        values = jax.lax.stop_gradient(matrices)
-        if not rotates:
-            # Measure each input by its nonzero weights alone. One with few of them, as at the tip
-            # of a triangular matrix, would otherwise seem to have tiny weights.
-            densities = jnp.mean(values != 0, -1, keepdims=True, dtype=values.dtype)
-            values = values * jax.lax.rsqrt(jnp.where(densities > 0, densities, 1))
-        factors = find_input_factors(values, taps, padding, edition)
-        # Every device needs all factors, for its activations.
-        smoothing = gather_last_axis(smoothing * factors)
+    matrices = jnp.pad(matrices, [(0, 0)] * (matrices.ndim - 2) + [(0, blocks.padding), (0, 0)])
+    values = jax.lax.stop_gradient(matrices)
+    smoothing = _find_smoothing(
+        values, blocks._replace(rotation=rotation), balances_inputs, edition
+    )
 
-    rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
+    rotated = to_code_basis(values, smoothing, rotation)
     codes, steps, scale = quantizer.split_weight(rotated)
     unpacked = Quantized(codes, scale, quantizer.bits, quantizer.max_abs_code)
-    # The rotation has spread a NaN over its block, so one row of each block shows it.
+    # The matmul has spread a NaN over its block, so one row of each block shows it.
     unpacked = show_non_finite(unpacked, rotated[..., ::rotation, :])
     stored = Stored(
         unpacked,

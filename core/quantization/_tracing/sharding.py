@@ -65,9 +65,8 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
         node_shardings, shapes, is_leaf=lambda node: isinstance(node, PackedCodes)
     )
     if shapes.smoothing is not None:  # it is small, and multiplies the activations
-        out_shardings = dataclasses.replace(
-            out_shardings, smoothing=sharding_for(shapes.smoothing, *stack)
-        )
+        smoothing = jax.tree.map(lambda x: sharding_for(x, *stack), shapes.smoothing)
+        out_shardings = dataclasses.replace(out_shardings, smoothing=smoothing)
     with_auto_axes: Any = auto_axes(function, out_sharding=out_shardings)
     return with_auto_axes(parameter, *others)
 

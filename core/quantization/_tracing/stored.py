@@ -6,7 +6,8 @@ With smoothing factors s and a block-diagonal Hadamard matrix H, the codes are i
 
     W = diag(s) H (codes * scale),      x W = ((x * s) H) (codes * scale),
 
-in which neither the weight nor its inputs have outliers.
+in which neither the weight nor its inputs have outliers. For a matrix with zeros, H is the
+identity; see `rotation`.
 
 Terms:
 
@@ -47,6 +48,7 @@ from ..granularity import CHANNEL
 from ..native import few_rows
 from ..native.operands import Source
 from ..native.packed_codes import GROUP, PackedCodes
+from ..native.smoothing import Smoothing, factors_of, split, with_factors
 from ..precision import choose_by_dtype, in_model_dtype
 from ..quantizer import Params, Quantizer, with_gradients_of
 from ..quantizers import max_abs
@@ -86,8 +88,8 @@ class Stored:
     """The input quantizer with which it was deployed."""
     site: str = dataclasses.field(default="", metadata=_STATIC)
     """The name under which the clips of `activation` are kept."""
-    smoothing: jax.Array | None = None
-    """``[..., in]``, the factors s by which inputs are multiplied."""
+    smoothing: Smoothing | None = None
+    """``[..., in]``, the factors s by which inputs are multiplied, and any switch of H."""
     rotation: int = dataclasses.field(default=1, metadata=_STATIC)
     """The block size of the Hadamard transform that follows the smoothing."""
     numbers: jax.Array | None = None
@@ -146,7 +148,7 @@ class _Matrix(NamedTuple):
     """One matrix of a `Stored`; arrays have an extra leading axis under `vmap`."""
 
     codes: Quantized
-    smoothing: jax.Array | None
+    smoothing: Smoothing | None
     numbers: jax.Array | None
     source: Source | None = None  # of one whole packed matrix of a stack
 
@@ -157,62 +159,88 @@ def hadamard(size: int) -> np.ndarray:
     return functools.reduce(np.kron, factors, np.ones((1, 1), np.float32))
 
 
-def rotate(x: jax.Array, size: int) -> jax.Array:
-    """The unnormalized Hadamard transform of blocks of `size` elements along the last axis."""
+def rotate(x: jax.Array, size: int, is_rotated: jax.Array | None = None) -> jax.Array:
+    """The unnormalized Hadamard transform of blocks of `size` elements along the last axis.
+
+    `is_rotated` ``[..., 1]`` has flags for the leading axes of `x`, which stays as it is for 0.
+    """
     if size == 1:
         return x
     blocks = x.reshape(*x.shape[:-1], x.shape[-1] // size, size)  # each axis keeps its sharding
-    return jnp.matmul(blocks, hadamard(size).astype(x.dtype), precision="highest").reshape(x.shape)
+    rotated = jnp.matmul(blocks, hadamard(size).astype(x.dtype), precision="highest")
+    return _switch(is_rotated, rotated.reshape(x.shape), x)
 
 
-def rotate_as_kernel(x: jax.Array, smoothing: jax.Array, size: int) -> jax.Array:
+def _switch(is_rotated: jax.Array | None, rotated: Any, plain: Any) -> Any:
+    """Selects by flags ``[..., 1]`` for the leading axes; without flags, all is rotated."""
+    if is_rotated is None:
+        return rotated
+    new_axes = range(is_rotated.ndim, jnp.ndim(rotated))
+    return jnp.where(jnp.expand_dims(is_rotated, new_axes), rotated, plain)
+
+
+def rotate_as_kernel(x: jax.Array, smoothing: Smoothing, size: int) -> jax.Array:
     """Smooths and rotates inputs ``[..., rows, in]``, (x * s) H, exactly as the native kernel does.
 
     A matmul with H would add in another order than the kernel in rows.h, and so differ in the last
     bit. `smoothing` is s, ``[..., in]``, and `size` the block size of H.
     """
+    factors, is_rotated = split(smoothing)
     # The barrier keeps the compiler from fusing the product into the first sum.
-    x = jax.lax.optimization_barrier(x.astype(smoothing.dtype) * smoothing[..., None, :])
+    x = smoothed = jax.lax.optimization_barrier(x.astype(factors.dtype) * factors[..., None, :])
     # The fast Hadamard transform: each stage adds and subtracts elements 2^stage apart.
     for stage in range(size.bit_length() - 1):
         pairs = x.reshape(*x.shape[:-1], -1, 2, 2**stage)
         low, high = pairs[..., 0, :], pairs[..., 1, :]
         x = jnp.stack([low + high, low - high], axis=-2).reshape(x.shape)
-    return x
+    return _switch(is_rotated, x, smoothed)
 
 
-def basis_blocks(smoothing: jax.Array, rotation: int) -> jax.Array:
+def _square_of_rotation(smoothing: Smoothing, rotation: int) -> Any:
+    """Returns the number n with H H = n I; with a switch, ``[..., 1]``."""
+    _, is_rotated = split(smoothing)
+    return _switch(is_rotated, rotation, 1)
+
+
+def basis_blocks(smoothing: Smoothing, rotation: int) -> jax.Array:
     """The blocks on the diagonal of diag(s) H, ``[..., in / rotation, rotation, rotation]``."""
-    factors = smoothing.reshape(*smoothing.shape[:-1], -1, rotation, 1)
-    return factors * jax.lax.broadcast_to_rank(hadamard(rotation), factors.ndim)
+    factors, is_rotated = split(smoothing)
+    by_block = factors.reshape(*factors.shape[:-1], -1, rotation, 1)
+    rotated, plain = (
+        by_block * jax.lax.broadcast_to_rank(matrix, by_block.ndim)
+        for matrix in (hadamard(rotation), np.eye(rotation, dtype=np.float32))
+    )
+    return _switch(is_rotated, rotated, plain)
 
 
-def to_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+def to_code_basis(matrices: jax.Array, smoothing: Smoothing | None, rotation: int) -> jax.Array:
     """Smooths and rotates matrices ``[..., in, out]`` for quantizing: H diag(1 / s) W / size."""
     if smoothing is None:
         return matrices
-    smoothed = matrices * (1 / (smoothing * rotation))[..., None]
+    divisors = factors_of(smoothing) * _square_of_rotation(smoothing, rotation)
+    # The small blocks take the factors, which saves a pass over the matrices.
+    inverse = basis_blocks(with_factors(smoothing, 1 / divisors), rotation).mT
     # Multiplied from the left, the matrices need no transposition.
     # The stack keeps its axes: merging them with the inputs would gather a sharded weight.
-    blocks = smoothed.reshape(*matrices.shape[:-2], -1, rotation, matrices.shape[-1])
-    hadamards = jnp.broadcast_to(hadamard(rotation), (*blocks.shape[:-1], rotation))
+    blocks = matrices.reshape(*matrices.shape[:-2], -1, rotation, matrices.shape[-1])
     with jax.named_scope(WEIGHT_BASIS):
-        return jnp.matmul(hadamards, blocks, precision="highest").reshape(matrices.shape)
+        return jnp.matmul(inverse, blocks, precision="highest").reshape(matrices.shape)
 
 
-def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+def from_code_basis(matrices: jax.Array, smoothing: Smoothing | None, rotation: int) -> jax.Array:
     """Undoes `to_code_basis`."""
     if smoothing is None:
         return matrices
-    return rotate(matrices.mT, rotation).mT * smoothing[..., None]
+    factors, is_rotated = split(smoothing)
+    return rotate(matrices.mT, rotation, is_rotated).mT * factors[..., None]
 
 
-def find_unused_inputs(smoothing: jax.Array) -> jax.Array:
+def find_unused_inputs(smoothing: Smoothing) -> jax.Array:
     """Returns a mask ``[..., in]`` of the inputs whose weights were all zero.
 
     Such an input's smoothing factor is 2^-`UNUSED_HALVINGS` times the largest one.
     """
-    magnitudes = jnp.abs(smoothing)
+    magnitudes = jnp.abs(factors_of(smoothing))
     margin = 4  # powers of two, for factors that fine-tuning has changed since
     return magnitudes < magnitudes.max(-1, keepdims=True) * 2.0 ** (margin - UNUSED_HALVINGS)
 
@@ -313,8 +341,10 @@ def fake_quantize_inputs(
     else:
         quantized = quantizer.apply(clips, rotated)
     if smoothing is not None:  # Without it, the inputs were not rotated either.
-        # Undo the rotation and the smoothing; H H is `rotation` times the identity.
-        quantized = rotate(quantized, rotation) / (rotation * smoothing[..., None, :])
+        # Undo the rotation and the smoothing.
+        factors, is_rotated = split(smoothing)
+        divisors = factors * _square_of_rotation(smoothing, rotation)
+        quantized = rotate(quantized, rotation, is_rotated) / divisors[..., None, :]
         # Inputs whose weights were all zero keep their exact values. Dividing by their tiny
         # smoothing factors would blow up their errors, and so the gradients of their weights.
         quantized = jnp.where(find_unused_inputs(smoothing)[..., None, :], padded, quantized)
@@ -400,8 +430,9 @@ def _restore_columns(stored: Stored, matrices: Any, indices: Any, name: str) -> 
     with mark(name, stored.codes, None):
         columns = _columns(stored, matrices, indices)
     if stored.smoothing is not None:
-        factors = stored.smoothing.reshape(-1, columns.shape[-1])[matrices]
-        columns = rotate(columns, stored.rotation) * factors
+        by_column = jax.tree.map(lambda x: x.reshape(-1, x.shape[-1])[matrices], stored.smoothing)
+        factors, is_rotated = split(by_column)
+        columns = rotate(columns, stored.rotation, is_rotated) * factors
     if stored.numbers is None:
         return columns
     # In training, packed values carry no gradients; `Stored.numbers` does.
@@ -538,7 +569,7 @@ def _multiply(
 
 
 def smooth_and_rotate(
-    x: jax.Array, smoothing: jax.Array | None, rotation: int, dtype: Any = None
+    x: jax.Array, smoothing: Smoothing | None, rotation: int, dtype: Any = None
 ) -> jax.Array:
     """Computes (x * s) H, which moves inputs ``[..., rows, in]`` to the basis of a weight's codes.
 
@@ -549,10 +580,11 @@ def smooth_and_rotate(
     if smoothing is None:
         return x
 
-    def in_full_precision(x: jax.Array, smoothing: jax.Array) -> jax.Array:
-        return rotate(x * smoothing[..., None, :], rotation)
+    def in_full_precision(x: jax.Array, smoothing: Any) -> jax.Array:
+        factors, is_rotated = split(smoothing)
+        return rotate(x * factors[..., None, :], rotation, is_rotated)
 
-    def on_tensor_cores(x: jax.Array, smoothing: jax.Array) -> jax.Array:
+    def on_tensor_cores(x: jax.Array, smoothing: Any) -> jax.Array:
         # The default precision keeps all digits of inputs in bfloat16, and at least as many of s.
         blocks = x.reshape(*x.shape[:-1], -1, rotation).swapaxes(-2, -3)  # [..., blocks, rows, in]
         return (blocks @ basis_blocks(smoothing, rotation)).swapaxes(-2, -3).reshape(x.shape)
@@ -560,11 +592,11 @@ def smooth_and_rotate(
     fast = on_tensor_cores if rotation > 1 else in_full_precision
     transform = choose_by_dtype(dtype, precise=in_full_precision, fast=fast)
     with mark("", x, x):  # The empty name keeps `audit` from counting it as the weight's matmul.
-        return transform(x.astype(smoothing.dtype), smoothing)
+        return transform(x.astype(factors_of(smoothing).dtype), cast(jax.Array, smoothing))
 
 
 def round_inputs(
-    x: jax.Array, smoothing: jax.Array | None, rotation: int
+    x: jax.Array, smoothing: Smoothing | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
     """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
     rotated = smooth_and_rotate(x, smoothing, rotation)
@@ -592,7 +624,7 @@ def _deployed(
         rotated = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
         return unmarked_matmul(rotated, weight, dtype)
 
-    def matmul_in_xla(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
+    def matmul_in_xla(weight: Quantized, smoothing: Smoothing | None, x: jax.Array) -> jax.Array:
         """Does the kernel's work in plain JAX: unpacks, rotates, quantizes and multiplies."""
         unpacked = cast(PackedCodes, weight.codes).unpack_for_product(x)
         x = x.astype(weight.scale.dtype)

@@ -8,6 +8,9 @@ values:
     outputs       [in, out / 2]       [in, out], since each output has scales of its own
     inputs        [in / 2, out]       the stack [2, in / 2, out], whose products are summed
 
+Each shard finds the factors of its inputs, and whether it is rotated, from its own weights. If
+shards of the outputs disagree on these, they are packed as a stack too.
+
 Terms:
 
     recipe   how one weight is quantized: its quantizer, its layout and its input quantizer
@@ -30,7 +33,12 @@ from typing import NamedTuple
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
+from ...guards import user_warnings
+from ..formats._stepped import Stepped
+from ..native.smoothing import factors_of
+from .constants import is_at_hand
 from .layouts import Axes, Layout
 from .rotation import MIN_WIDE_OUTPUTS
 from .trainable import Recipe
@@ -81,11 +89,12 @@ class Shard(NamedTuple):
         shard_counts = map(math.prod, itertools.product(*factors_by_mesh_axis))
         return {math.prod(self.shape) * count for count in shard_counts}
 
-    def join(self, whole: Shape) -> Recipe | str | None:
+    def join(self, whole: Shape, *, stacks_outputs: bool = False) -> Recipe | str | None:
         """Returns how to quantize the full weight, of shape `whole`, exactly as its shards were.
 
         That is the shard's recipe with a larger layout, or its reason to stay in float. None means
-        that no layout gives the same quantized values.
+        that no layout gives the same quantized values. With `stacks_outputs`, shards of the outputs
+        stay matrices of their own.
         """
         if isinstance(self.decision, str):
             return self.decision
@@ -95,12 +104,46 @@ class Shard(NamedTuple):
             if size == shape[axis]:
                 continue
             num_shards = size // shape[axis]
-            layout = _widen(recipe, shape, axis, num_shards)
+            layout = _widen(recipe, shape, axis, num_shards, stacks_outputs)
             if layout is None:
                 return None
             recipe = dataclasses.replace(recipe, layout=layout)
             shape[axis] = size
         return recipe
+
+    def join_exactly(self, weight: jax.Array, name: str) -> Recipe | None:
+        """Returns a recipe that stacks the shards of a weight, if `join` would change their values.
+
+        Returns None if it would not, or if the weight is traced.
+        """
+        joined = self.join(weight.shape)
+        if not isinstance(joined, Recipe) or not isinstance(joined.quantizer, Stepped):
+            return None
+        stacked = self.join(weight.shape, stacks_outputs=True)
+        if not isinstance(stacked, Recipe) or stacked == joined:
+            return None
+        if _list_factors(joined, weight) == _list_factors(stacked, weight):
+            return None
+        if not stacked.convolution:
+            return stacked
+        user_warnings.warn(
+            f"The shards of {name} rescaled or rotated their inputs differently, but a packed "
+            "convolution has one rule for all outputs, so its quantization error differs from that "
+            "in training. Apply `quantize` to the function that contains the `shard_map`."
+        )
+        return None
+
+
+def _list_factors(recipe: Recipe, weight: jax.Array) -> set[bytes] | None:
+    """Returns the distinct smoothing vectors of a weight's matrices; None if it is traced.
+
+    They also differ between a rotated matrix and an unrotated one.
+    """
+    smoothing = recipe.round(weight, {}, for_products=False).smoothing
+    assert smoothing is not None
+    if not is_at_hand(factors := factors_of(smoothing)):
+        return None
+    return {vector.tobytes() for vector in np.asarray(factors).reshape(-1, factors.shape[-1])}
 
 
 def find_mesh_sizes() -> Shape:
@@ -109,7 +152,9 @@ def find_mesh_sizes() -> Shape:
     return tuple(mesh.shape[name] for name in mesh.manual_axes)
 
 
-def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout | None:
+def _widen(
+    recipe: Recipe, shape: list[int], axis: int, shards: int, stacks_outputs: bool
+) -> Layout | None:
     """Returns the layout of `shards` shards of shape `shape`, concatenated along `axis`.
 
     An axis whose slices are quantized independently just grows: with a scale for each output, four
@@ -129,7 +174,7 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
     layout_axis = layout_outer_sizes.index(outer_size)
     before, after = layout.shape[:layout_axis], layout.shape[layout_axis:]
 
-    outputs_share_scales = parts == "matrix" or _may_rescale_differently(recipe)
+    outputs_share_scales = stacks_outputs or parts == "matrix" or _may_rescale_differently(recipe)
     independent_axes = layout.axes.stack
     if not outputs_share_scales:
         independent_axes += layout.axes.outputs
@@ -141,7 +186,7 @@ def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout |
     # The shards form a new stack axis. Learned clips, one set per shard, line up with its matrices
     # only if it is the first and only stack axis.
     clips_line_up = layout_axis == 0 and not layout.axes.stack
-    if recipe.convolution or (_learns_clips(recipe) and not clips_line_up):
+    if (recipe.convolution and not stacks_outputs) or (_learns_clips(recipe) and not clips_line_up):
         return None
 
     def renumber(axes: tuple[int, ...]) -> tuple[int, ...]:

@@ -170,7 +170,7 @@ class Traced:
                 self._leaves[name] = weights.with_layout(leaf, self.survey.uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
 
-        # Choose the recipes with their final sites. Weights with structural zeros get no rotation.
+        # Choose the recipes with their final sites.
         chosen = {name: self._choose(name, self._sites[name]) for name in to_quantize}
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {

@@ -39,6 +39,7 @@ import numpy as np
 from ...jax_tools.jaxprs import mark_matrices
 from ..formats._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
+from ..native.smoothing import factors_of, with_factors
 from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions, rotation, sharding, weights
@@ -74,8 +75,8 @@ class Recipe:
     activation: Quantizer | None
     site: str
     edition: Edition = CURRENT_EDITION
-    balances_inputs: bool = False  # before a rotation; see `rotation.find_input_factors`
-    rotates: bool = True  # for `Stepped` quantizers only; see `zeros`
+    balances_inputs: bool = False  # before a rotation; see `rotation`
+    rotates: bool = True  # False only under the rules of 0.12.0; see `Plan.find_zeros`
     adapter: MergedAdapter | None = None  # only while a model is packed
 
     def merging(self, name: str, adapters: Adapters) -> "Recipe":
@@ -219,8 +220,10 @@ def of_stored(stored: Stored, name: str) -> Trainable:
 
 def no_gains(stored: Stored) -> Params:
     """Returns all-zero log-scale gains, which leave a weight unchanged; see `apply_gains`."""
-    arrays = {"scale": stored.codes.scale, "smoothing": stored.smoothing}
-    return {name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None}
+    arrays = {"scale": stored.codes.scale}
+    if stored.smoothing is not None:
+        arrays["smoothing"] = factors_of(stored.smoothing)
+    return {name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items()}
 
 
 def apply_gains(stored: Stored, gains: Params) -> Stored:
@@ -235,9 +238,10 @@ def apply_gains(stored: Stored, gains: Params) -> Stored:
         # The dequantized copy gets the same factors; `dequantize` repeats them for each group.
         numbers = dequantize(Quantized(numbers, scale_factors))
     if smoothing is not None:
-        input_gains = gains["smoothing"].reshape(smoothing.shape)
+        factors = factors_of(smoothing)
+        input_gains = gains["smoothing"].reshape(factors.shape)
         input_factors = jnp.exp(_average_over_taps(input_gains, stored))
-        smoothing = smoothing * input_factors
+        smoothing = with_factors(smoothing, factors * input_factors)
         if numbers is not None:
             numbers = numbers * input_factors[..., None]
     scale = codes.scale * scale_factors

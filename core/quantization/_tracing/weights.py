@@ -35,6 +35,7 @@ from ...guards import user_warnings
 from ...jax_tools.jaxprs import mark_matrices
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
+from ..native.smoothing import SwitchedSmoothing
 from ..policy import deploy
 from ..quantizer import Params, Quantizer, widen_float16
 from ..tensor import Quantized, dequantize, pack_leaf
@@ -160,7 +161,19 @@ def for_inference(stored: Stored, name: str) -> Stored:
         )
     # A weight with `numbers` is packed already; any other still has float-typed values to cast.
     codes = stored.codes if stored.numbers is not None else deploy(stored.codes)
-    return dataclasses.replace(stored, codes=codes, numbers=None)
+    return _fix_rotation(dataclasses.replace(stored, codes=codes, numbers=None))
+
+
+def _fix_rotation(stored: Stored) -> Stored:
+    """Removes the switch of a weight's rotation, if all its matrices are known to agree."""
+    smoothing = stored.smoothing
+    if not isinstance(smoothing, SwitchedSmoothing):
+        return stored
+    rotates_all, rotates_any = jnp.all(smoothing.is_rotated), jnp.any(smoothing.is_rotated)
+    if isinstance(rotates_all, Tracer) or rotates_all != rotates_any:
+        return stored
+    rotation = stored.rotation if rotates_all else 1
+    return dataclasses.replace(stored, smoothing=smoothing.factors, rotation=rotation)
 
 
 def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:

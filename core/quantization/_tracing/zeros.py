@@ -1,15 +1,14 @@
 """Recognizes matrices whose zeros have a meaning, as those of a causal matrix do.
 
-The Hadamard rotation that precedes quantization mixes a weight's inputs. It would turn these zeros
-into small weights, through which a position sees later ones. So such a matrix is quantized without
-the rotation. Its pattern is one of
+Calibration would turn these zeros into small weights, through which a position sees later ones. So
+`quantize_pretrained` leaves such a matrix in float. In training, release 0.12.0 did not rotate it.
+Its pattern is one of
 
     bands     the nonzeros of each row or column are adjacent: triangles, bands, diagonal blocks;
     chains    each column's nonzeros include those of all sparser columns: permuted triangles;
     shifts    each row's nonzeros are those of the row before, one place on: dilated filters.
 
-Scattered zeros, as of pruning or of a sparse initializer, do not count. Training often fills them,
-and a checkpoint would then be restored with another quantization than it was trained with.
+Scattered zeros, as of pruning or of a sparse initializer, do not count.
 
 A matrix's "support" is its mask of nonzeros. An array is "at hand" if this process can read its
 values: it is no tracer, and all its shards are local.

@@ -20,6 +20,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import jax
 import jax.numpy as jnp
 import numpy as np
 
@@ -31,6 +32,7 @@ from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored, input_clips, rotate
 from ..native.packed_codes import GROUP
+from ..native.smoothing import split
 
 _DOMAIN = "com.microsoft"
 _INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`
@@ -171,7 +173,8 @@ class _Writer:
         weight = self._weights[name]
         x = self._cast(node.inputs[0], np.float32, weight.dtype)
         if weight.smoothing is not None:
-            x = self._rotate(self._add("Mul", x, self._constant(weight.smoothing)), weight.rotation)
+            factors, is_rotated = split(weight.smoothing)
+            x = self._switch(self._add("Mul", x, self._constant(factors)), weight, is_rotated)
         takes_bytes = weight.activation is not None and not self._nbits
         y = self._multiply_bytes(x, name) if takes_bytes else self._multiply_packed(x, name)
         y = self._cast(y, weight.dtype, np.float32)
@@ -242,9 +245,8 @@ class _Writer:
             "GatherBlockQuantized", weight, inputs, gather_axis=0, quantize_axis=1
         )
         if weight.smoothing is not None:
-            rows = self._add(
-                "Mul", self._rotate(rows, weight.rotation), self._constant(weight.smoothing)
-            )
+            factors, is_rotated = split(weight.smoothing)
+            rows = self._add("Mul", self._switch(rows, weight, is_rotated), self._constant(factors))
         self._add("Identity", self._cast(rows, weight.dtype, np.float32), name=node.outputs[0])
         return True
 
@@ -257,8 +259,10 @@ class _Writer:
         numbers = self._add("Mul", numbers, self._scale(name))
         numbers = self._reshape(numbers, (math.prod(stack), outputs, padded))
         if weight.smoothing is not None:
-            factors = self._constant(weight.smoothing.reshape(-1, 1, padded))
-            numbers = self._add("Mul", self._rotate(numbers, weight.rotation), factors)
+            by_matrix = jax.tree.map(lambda x: x.reshape(-1, 1, x.shape[-1]), weight.smoothing)
+            factors, is_rotated = split(by_matrix)
+            numbers = self._switch(numbers, weight, is_rotated)
+            numbers = self._add("Mul", numbers, self._constant(factors))
 
         # Start, end and axis of Slice, which drops the padding from [stack, outputs, padded
         # inputs].
@@ -311,6 +315,13 @@ class _Writer:
                 codes = codes[..., ::2] | codes[..., 1::2] << 4
             self._codes[name] = self._constant(codes.astype(np.uint8)), self._constant(steps)
         return self._codes[name]
+
+    def _switch(self, x: str, weight: Stored, is_rotated: Any) -> str:
+        """Writes a weight's rotation of `x`; with flags, only for the matrices that have one."""
+        rotated = self._rotate(x, weight.rotation)
+        if is_rotated is None:
+            return rotated
+        return self._add("Where", self._constant(np.asarray(is_rotated, bool)), rotated, x)
 
     def _rotate(self, x: str, size: int) -> str:
         """Writes the Hadamard transform of blocks; a large one as the Kronecker product of two."""

@@ -7,12 +7,14 @@ metadata in JSON. A weight's tensors are named by its path plus these suffixes:
     .codes      or codes packed as by `integers.pack`: those of convolutions, and narrower ones
     .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`
+    .is_rotated a flag for each matrix, if only some of a stack are rotated
 
 Other parameters are stored as they are, in their own dtype.
 
 The kernels read 2- and 3-bit codes with steps as 4-bit lines. Version 2 of the format stores these
 lines. Version 3 stores ".codes" and ".steps" instead, and loading rebuilds the lines. Only files
-with such a weight get version 3, because a reader of version 2 would ignore the steps.
+with such a weight get version 3, because a reader of version 2 would ignore the steps. For the same
+reason, only files with ".is_rotated" get version 4.
 
 "Codes" are quantized integer values, and "clips" are clipping thresholds. A `Stored` weight is a
 packed weight with its metadata; its `site` is the key of its input's thresholds, and its `edition`
@@ -39,6 +41,7 @@ from .._tracing.reader import is_stored
 from .._tracing.stored import MergedAdapter, Stored, StoredInFormat
 from ..formats._runtime_format import RuntimeFormat
 from ..native.packed_codes import PackedCodes
+from ..native.smoothing import SwitchedSmoothing, split
 from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
 from ..tensor import Quantized, pack_leaf
 from . import packed_file
@@ -46,7 +49,12 @@ from .packed_file import Tensors
 
 FORMAT = "gossamer-quantized-network-2"
 _REPACKED_FORMAT = "gossamer-quantized-network-3"
-FORMATS = _REPACKED_FORMAT, FORMAT  # all that `read` accepts; errors name the last
+_SWITCHED_FORMAT = "gossamer-quantized-network-4"
+FORMATS = (
+    _SWITCHED_FORMAT,
+    _REPACKED_FORMAT,
+    FORMAT,
+)  # `read` names the last in its errors
 KIND = "quantized network"
 UNNAMED_EDITION = Edition.V0_6  # of weights whose metadata name none
 
@@ -71,10 +79,8 @@ def write(path: str | os.PathLike[str], contents: Contents) -> None:
     for number, clips in enumerate(contents.clips.values()):
         tensors |= {f"clips/{number}/{name}": clip for name, clip in clips.items()}
     text = json.dumps({"weights": weights, "sites": [*contents.clips], "notes": contents.notes})
-    has_repacked_weight = any(
-        is_stored(leaf) and _is_narrow(leaf.codes) for leaf in contents.leaves.values()
-    )
-    header = {"format": _REPACKED_FORMAT if has_repacked_weight else FORMAT, "contents": text}
+    version = _choose_format([*filter(is_stored, contents.leaves.values())])
+    header = {"format": version, "contents": text}
     whole_file.write_bytes(path, packed_file.serialize(tensors, header))
 
 
@@ -98,6 +104,13 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
         return Contents(leaves, clips, contents["notes"])
 
 
+def _choose_format(weights: list[Stored]) -> str:
+    """Returns the oldest version of the format that holds these weights."""
+    if any(isinstance(weight.smoothing, SwitchedSmoothing) for weight in weights):
+        return _SWITCHED_FORMAT
+    return _REPACKED_FORMAT if any(_is_narrow(weight.codes) for weight in weights) else FORMAT
+
+
 def _is_narrow(codes: Quantized) -> bool:
     """Whether 2- or 3-bit values take 4 bits in memory, and so are repacked for the file."""
     packed = codes.codes
@@ -108,7 +121,9 @@ def _serialize_weight(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     """Serializes a quantized weight into JSON metadata, and tensors keyed by their suffixes."""
     quantized = stored.codes
     width, code_arrays = _serialize_codes(quantized)
-    arrays = {"scale": quantized.scale, "smoothing": stored.smoothing} | code_arrays
+    factors, is_rotated = (None, None) if stored.smoothing is None else split(stored.smoothing)
+    arrays = {"scale": quantized.scale, "smoothing": factors, "is_rotated": is_rotated}
+    arrays |= code_arrays
     # A user's own quantizer class cannot be restored from JSON, so it and its site are left out.
     has_builtin_quantizer = type(stored.activation) in QUANTIZER_KINDS.values()
     fields = {
@@ -173,6 +188,9 @@ def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -
         layout = Layout(layout_shape, Axes(*axes))
     if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
         raise ValueError(f"the file header names an unknown convolution method {method!r}")
+    smoothing = _pop_if_present(tensors, f"{prefix}smoothing")
+    if (is_rotated := _pop_if_present(tensors, f"{prefix}is_rotated")) is not None:
+        smoothing = SwitchedSmoothing(smoothing, is_rotated)
     stored = Stored(
         pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(codes.codes)),
         tuple(fields["shape"]),
@@ -180,7 +198,7 @@ def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -
         layout,
         decode_quantizer(fields["activation"]),
         fields["site"],
-        _pop_if_present(tensors, f"{prefix}smoothing"),
+        smoothing,
         fields["rotation"],
         convolution=method,
         edition=Edition(fields.get("edition", UNNAMED_EDITION)),

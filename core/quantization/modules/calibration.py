@@ -40,7 +40,6 @@ def calibrate(
     new = [name for name, shape in shapes.items() if plan.find(name, shape) is None]
     plan.record({key: plan.propose(*key, traced.survey, key[0]) for key in shapes.items()})
     plan.log_hidden_uses(traced.survey, {name: name for name in new})
-    plan.examine(covered)
     clips = traced.calibrate()
     return {
         name: name_clips(clips.get(name, {}), clips.get(recipe.site, {}))

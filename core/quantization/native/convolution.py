@@ -10,6 +10,7 @@ import numpy as np
 
 from ...kernels import calls
 from .packed_codes import GROUP, PackedCodes
+from .smoothing import Smoothing, switch_kernel
 
 MAX_BYTE_CODE = 63  # the largest magnitude of an 8-bit code that the kernel multiplies exactly
 
@@ -50,7 +51,7 @@ def convolve(
     x: jax.Array,
     codes: PackedCodes,
     scale: jax.Array,
-    smoothing: jax.Array,
+    smoothing: Smoothing,
     *,
     geometry: Geometry,
     rounding: Rounding,
@@ -88,23 +89,28 @@ def _call(geometry: Geometry, outputs: int, bits: int, rounding: Rounding) -> An
             [geometry.strides, geometry.padding, geometry.spacings], np.int32
         ).T.ravel(),
         "bits": np.int32(bits),
-        "rotation": np.int32(rounding.rotation),
         "by_pixel": rounding.by_pixel,
         "stepped_bits": np.int32(rounding.stepped_bits),
         "has_codes": rounding.has_codes,
     }
 
-    def run(x: jax.Array, *weight: jax.Array) -> jax.Array:
+    def run(x: jax.Array, *weight: Any) -> jax.Array:
         result = jax.ShapeDtypeStruct((x.shape[0], *geometry.results, outputs), x.dtype)
-        call = jax.ffi.ffi_call(calls.CONVOLUTION, result, vmap_method="sequential")
-        return call(x, *weight, **options)
+        call = jax.ffi.ffi_call(calls.CONVOLUTION, result)
+        *arrays, smoothing = weight
+
+        def kernel(factors: jax.Array, rotation: int) -> jax.Array:
+            return call(x, *arrays, factors, rotation=np.int32(rotation), **options)
+
+        return switch_kernel(kernel, smoothing, rounding.rotation)
 
     mappable = jax.custom_batching.custom_vmap(run)
 
     @mappable.def_vmap
-    def _(size: int, batched: list[bool], x: jax.Array, *weight: jax.Array):
-        if any(batched[1:]):
-            return jax.vmap(run, [0 if has else None for has in batched])(x, *weight), True
+    def _(size: int, batched: list[Any], x: jax.Array, *weight: Any):
+        if any(jax.tree.leaves(batched[1:])):  # The kernel runs once for each weight.
+            axes = jax.tree.map(lambda has: 0 if has else None, tuple(batched))
+            return jax.vmap(jax.custom_batching.sequential_vmap(run), axes)(x, *weight), True
         # One weight for all: the mapped axis is just more images.
         y = mappable(x.reshape(math.prod(x.shape[:2]), *x.shape[2:]), *weight)
         return y.reshape(size, x.shape[1], *y.shape[1:]), True

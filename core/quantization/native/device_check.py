@@ -13,6 +13,7 @@ import scipy.linalg
 
 from ...guards import user_warnings
 from .operands import Format, Operands, Product
+from .smoothing import SwitchedSmoothing
 
 _TOLERANCE = 1e-6  # relative: the sums are equal, and three products with scales are rounded
 
@@ -76,8 +77,12 @@ def make_up_operands(shapes: Operands, format: Format) -> Operands:
     x = (rotated.reshape(-1, format.rotation) @ inverse).reshape(shape)
     smoothing = steps = None
     if shapes.smoothing is not None:
-        smoothing = powers_of_two(*shapes.smoothing.shape).astype(np.float32)
-        x /= smoothing[:, None]
+        smoothing = factors = powers_of_two(matrices, shape[-1]).astype(np.float32)
+        if isinstance(shapes.smoothing, SwitchedSmoothing):
+            is_rotated = np.arange(1, matrices + 1, dtype=np.int32)[:, None] % 2
+            smoothing = SwitchedSmoothing(factors, is_rotated)  # pyright: ignore[reportArgumentType]
+            x = np.where(is_rotated[..., None], x, rotated)
+        x /= factors[:, None]
     stack, picks = matrices, None
     if shapes.picks is not None:  # two matrices stand for a stack, which may fill the device
         stack, picks = 2, np.arange(1, matrices + 1, dtype=np.int32) % 2

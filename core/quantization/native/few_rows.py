@@ -26,6 +26,7 @@ from ...kernels.integers import exact_sums
 from ...kernels.library import MAX_INPUTS
 from .operands import Format, Operands, Product, Rounding, Source
 from .packed_codes import GROUP, PackedCodes, PackedWithCopy
+from .smoothing import Smoothing
 
 MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
 # Calls of the kernel among which rows are divided. Each reads 4.25 bits of a weight, so three still
@@ -43,7 +44,7 @@ def branches(
     x: jax.Array,
     codes: PackedCodes,
     scale: jax.Array,
-    smoothing: jax.Array | None,
+    smoothing: Smoothing | None,
     rotation: int,
     rounding: Rounding,
     source: Source | None = None,

@@ -24,6 +24,7 @@ from ...kernels.library import WIDE
 from . import warps
 from .operands import Format, Operands
 from .packed_codes import GROUP
+from .smoothing import Smoothing
 from .warps import LANES, THREADS, WARPS
 
 _WORD = 4  # bytes, so inputs in a line
@@ -59,20 +60,20 @@ def multiply(operands: Operands, format: Format) -> jax.Array:
 
 
 def round_rows(
-    x: jax.Array, smoothing: jax.Array | None, rotation: int
+    x: jax.Array, smoothing: Smoothing | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
     """A `Rounding` of ``[matrices, rows, in]`` to int8, whose scale is NaN for a non-finite row."""
     codes, scales = _launch_rounding(x, smoothing, rotation, jnp.int8)
     return codes.reshape(x.shape), scales.reshape(*x.shape[:-1], 1)
 
 
-def _launch_rounding(x: jax.Array, smoothing: jax.Array | None, rotation: int, dtype: Any) -> Any:
+def _launch_rounding(x: jax.Array, smoothing: Smoothing | None, rotation: int, dtype: Any) -> Any:
     """Runs the first kernel, with a program for each row; returns flat codes and scales."""
     matrices, rows, inputs = x.shape
     round_row = functools.partial(_round_row, rows, inputs, rotation)
     results = _flat(x.size // np.dtype(dtype).itemsize, dtype), _flat(matrices * rows, jnp.float32)
     launch = warps.launch(round_row, matrices * rows, results, [_flat(THREADS, jnp.int32)])
-    return launch(x.ravel(), *([] if smoothing is None else [smoothing.ravel()]))
+    return launch(x.ravel(), *(array.ravel() for array in jax.tree.leaves(smoothing)))
 
 
 def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs: Any) -> None:
@@ -80,7 +81,7 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
 
     Codes are bytes ``[matrices, rows, in]`` for XLA, or words ``[matrices, lines, rows]``.
     """
-    x, *smoothing, codes, scales, shared = refs
+    x, *smoothing, codes, scales, shared = refs  # `smoothing` may have factors, and then flags
     matrix, row = _divide(program, rows)
     thread, lines = warps.thread_index(), inputs // _WORD
     turns = -(-lines // THREADS)
@@ -96,7 +97,11 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
         if smoothing:
             factors = [warps.load(smoothing[0], matrix * inputs + place) for place in places]
             values = [value * factor for value, factor in zip(values, factors, strict=True)]
-        return line, _rotate(values, thread, rotation)
+        rotated = _rotate(values, thread, rotation)
+        if len(smoothing) < 2:
+            return line, rotated
+        is_rotated = warps.load(smoothing[1], thread * 0 + matrix) != 0
+        return line, [jnp.where(is_rotated, *pair) for pair in zip(rotated, values, strict=True)]
 
     def find_largest(turn: jax.Array, largest: jax.Array) -> jax.Array:
         for value in read(turn)[1]:  # compared as integers, NaN exceeds all numbers

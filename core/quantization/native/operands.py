@@ -5,7 +5,9 @@ from typing import Any, NamedTuple
 
 import jax
 
-Rounding = Callable[[jax.Array, jax.Array | None, int], tuple[jax.Array, jax.Array]]
+from .smoothing import Smoothing
+
+Rounding = Callable[[jax.Array, Smoothing | None, int], tuple[jax.Array, jax.Array]]
 """``(x, smoothing, rotation) -> (codes, scale [..., rows, 1])``: the rounding of rows in XLA."""
 
 
@@ -20,8 +22,8 @@ class Operands(NamedTuple):
     """``[matrices, blocks, in / 32, 32]`` int8."""
     scale: jax.Array
     """``[matrices, 1, out]`` float32."""
-    smoothing: jax.Array | None
-    """``[matrices, in]`` float32, the factors of the inputs."""
+    smoothing: Smoothing | None
+    """``[matrices, in]`` float32, the factors of the inputs; and any switch of their rotation."""
     picks: jax.Array | None = None
     """``[matrices]`` int32. If given, `lines` and `steps` are a stack of any size, indexed so."""
     unpacked: jax.Array | None = None

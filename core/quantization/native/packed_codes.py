@@ -28,6 +28,7 @@ from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
 from ...kernels.integers import exact_sums
 from ...kernels.library import MAX_INPUTS, WIDE
+from .smoothing import Smoothing, switch_kernel
 
 GROUP = 32  # inputs that share a step
 
@@ -206,7 +207,7 @@ class PackedCodes:
         scale: jax.Array | None,
         kind: int,
         plain: Partial,
-        smoothing: jax.Array | None = None,
+        smoothing: Smoothing | None = None,
         rotation: int = 1,
         stepped_bits: int = 0,
         **branches: Callable[[], jax.Array],
@@ -326,19 +327,25 @@ def _call(
     `weight` is the tuple of lines, steps, scales and smoothing factors. The other arguments are
     static options of the kernel; see `PackedCodes.project`.
     """
-    options = {"bits": bits, "kind": kind, "rotation": rotation, "stepped_bits": stepped_bits}
+    options = {"bits": bits, "kind": kind, "stepped_bits": stepped_bits}
 
     @jax.custom_batching.custom_vmap
-    def multiply(x: jax.Array, weight: tuple[jax.Array, ...]) -> jax.Array:
+    def multiply(x: jax.Array, weight: tuple[Any, ...]) -> jax.Array:
         result = jax.ShapeDtypeStruct((x.shape[0], outputs), x.dtype)
         call = jax.ffi.ffi_call(calls.MULTIPLY, result)
-        return call(x, *weight, **{name: np.int32(value) for name, value in options.items()})
+        *arrays, smoothing = weight
+
+        def kernel(factors: jax.Array, rotation: int) -> jax.Array:
+            attributes = jax.tree.map(np.int32, options | {"rotation": rotation})
+            return call(x, *arrays, factors, **attributes)
+
+        return switch_kernel(kernel, smoothing, rotation)
 
     @multiply.def_vmap
-    def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):
+    def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[Any, ...]):
         """The `vmap` rule: returns the result, and True since its first axis is mapped."""
         _, is_weight_batched = batched  # a flag for each array of `weight`
-        if not any(is_weight_batched):  # one weight for all: the mapped axis is just more rows
+        if not any(jax.tree.leaves(is_weight_batched)):  # The mapped axis is just more rows.
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
 

@@ -51,7 +51,7 @@ FAULTS = {
     "switched": (layers.adapted, (lora_packed, "check_call", do_nothing), "in another call"),
     "router": (layers.routed, (EDITION, "recognizes_joined_experts", False), "router is quantized"),
     "units": (layers.in_other_units, (EDITION, "balances_all_inputs", False), "is lost"),
-    "zeros": (layers.causal, (EDITION, "keeps_structural_zeros", False), "zeros of .* are lost"),
+    "zeros": (layers.causal, (EDITION, "counts_zeros", False), "zeros of .* are lost"),
     "shards": (layers.row_parallel, (EDITION, "follows_training_shards", False), "in shards"),
 }
 

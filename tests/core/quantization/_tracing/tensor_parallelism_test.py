@@ -94,6 +94,16 @@ def test_a_module_is_packed_as_its_shards_were_rounded(nnx):
     np.testing.assert_allclose(gossamer.pack_model(model).module(X), trained, atol=ATOL)
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("factor", [0, 1e-3], ids=["zeros", "tiny weights"])
+def test_shards_of_outputs_that_disagree_are_packed_as_they_were_trained(factor):
+    function, weights = LAYERS["columns and rows"]
+    params, network = draw_params(weights), gossamer.quantize(function)
+    params["up"] = params["up"].at[:8, :64].multiply(factor)  # only in the first shard
+    trained = jax.jit(divide(network, weights))(params, X)
+    np.testing.assert_allclose(gossamer.pack_model(network, params)(X), trained, atol=ATOL)
+
+
 def train(model, params):
     """Returns the outputs of a call that is differentiated."""
     return jax.jit(lambda params: jax.vjp(jax.jit(model), params, X)[0])(params)

@@ -1,4 +1,4 @@
-"""Structural zeros stay zero, in training and in the saved model."""
+"""Zeros stay zero, and the current weights alone decide whether a matrix is rotated."""
 
 import flax.linen as nn
 import jax
@@ -9,6 +9,7 @@ import pytest
 from flax import nnx
 
 import gossamer
+from gossamer.core.kernels.calls import MULTIPLY
 from gossamer.core.quantization._tracing.zeros import has_structural_zeros
 
 from ....arrays import draw
@@ -74,6 +75,9 @@ CALLS = {
     "jit": lambda apply, *arguments: jax.jit(train(jax.jit(apply)))(*arguments),
     "pmap": for_replicas(jax.pmap),
     "vmap": for_replicas(lambda step: jax.jit(jax.vmap(step))),
+    "scan": lambda apply, params, x: jax.lax.scan(
+        lambda params, _: (params, train(apply)(params, x)), params, length=1
+    )[1][0],
     "shard_map": lambda apply, *arguments: jax.jit(on_two_devices(train(apply)))(*arguments),
 }
 
@@ -130,10 +134,106 @@ def test_straight_through_and_calibration_keep_them_too():
 
 
 @pytest.mark.slow
-def test_zeros_that_appear_after_training_change_nothing_and_are_named():
-    network, params = gossamer.quantize(dense), {"kernel": CAUSAL}
-    step = jax.jit(train(network))
-    step({"kernel": DENSE}, X)
-    with pytest.warns(UserWarning, match="zeros of kernel"):
-        small = gossamer.pack_model(network, params)
-    np.testing.assert_allclose(small(X), step(params, X), atol=ATOL)
+@pytest.mark.parametrize(
+    ("first", "last"), [(CAUSAL, DENSE), (DENSE, CAUSAL)], ids=["fill", "prune"]
+)
+def test_a_compiled_step_follows_the_current_weights(first, last):
+    network, restored = gossamer.quantize(dense), gossamer.quantize(dense)
+    step, params = jax.jit(train(network)), {"kernel": last}
+    step({"kernel": first}, X)
+    trained = step(params, X)
+    np.testing.assert_allclose(jax.jit(restored)(params, X), trained, atol=ATOL)
+    for each in network, restored:
+        small = gossamer.pack_model(each, params)
+        np.testing.assert_allclose(small(X), trained, atol=ATOL)
+        assert small.params["kernel"].rotation == (64 if last is DENSE else 1)
+
+
+@pytest.mark.slow
+def test_straight_through_follows_the_current_weights():
+    tx, restored = (gossamer.straight_through(optax.sgd(1.0), dense, X) for _ in range(2))
+    params = {"kernel": CAUSAL}
+    updates, state = jax.jit(tx.update)({"kernel": CAUSAL - DENSE}, tx.init(params), params)
+    trained = optax.apply_updates(params, updates)["kernel"]
+    np.testing.assert_allclose(
+        gossamer.round_weights(restored, state)["kernel"], trained, atol=ATOL
+    )
+
+
+@pytest.mark.slow
+def test_matrices_with_and_without_zeros_have_the_usual_error():
+    network = jax.jit(gossamer.quantize(dense))
+    for name, kernel in (STRUCTURAL | OTHERS).items():
+        if kernel.shape == DENSE.shape:
+            found = np.asarray(network({"kernel": np.float32(kernel)}, np.eye(64, dtype="float32")))
+            assert not found[kernel == 0].any(), name
+            assert np.linalg.norm(found - kernel) <= 0.12 * np.linalg.norm(kernel), name
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("num_zeros", "rotation"), [(99, 64), (101, 1)])
+def test_the_rotation_ends_at_a_twentieth_of_zeros_without_the_padding(num_zeros, rotation):
+    kernel = draw(50, 40).copy()
+    kernel.flat[: 7 * num_zeros : 7] = 0
+    network = gossamer.quantize(dense)
+    jax.eval_shape(network, {"kernel": kernel}, X[:, :50])
+    assert gossamer.pack_model(network, {"kernel": kernel}).params["kernel"].rotation == rotation
+
+
+def stacked(params, x):
+    return jax.lax.scan(lambda _, kernel: (None, x @ kernel), None, params["kernel"])[1]
+
+
+@pytest.mark.release
+def test_each_layer_of_a_stack_decides_for_itself(tmp_path):
+    params, x = {"kernel": np.stack([CAUSAL, DENSE])}, X * ~PAST
+    network = gossamer.quantize(stacked)
+    trained = jax.jit(train(network))(params, x)
+    alone = jax.jit(gossamer.quantize(dense))
+    expected = [alone({"kernel": kernel}, x) for kernel in params["kernel"]]
+    np.testing.assert_allclose(trained, expected, atol=ATOL)
+
+    gossamer.pack_model(network, params).save(tmp_path / "packed")
+    small = gossamer.load_pretrained(tmp_path / "packed", stacked)
+    exported = jax.export.export(
+        jax.jit(small.apply), disabled_checks=[jax.export.DisabledSafetyCheck.custom_call(MULTIPLY)]
+    )(small.params, x)
+    served = jax.export.deserialize(exported.serialize()).call(small.params, x)
+    tuned = jax.jit(small.apply)(gossamer.trainable(small.params), x)
+    for found in small(x), served, tuned:
+        np.testing.assert_allclose(found, trained, atol=ATOL)
+    assert not np.tril(gossamer.round_weights(small)["kernel"][0], -1).any()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("channels", [32, 20], ids=["by pixels", "by patches"])
+def test_replicas_of_a_masked_convolution_decide_for_themselves(channels):
+    layer, x = nn.Conv(32, (3,), use_bias=False), draw(2, 8, channels)
+    full = draw(3, channels, 32, seed=1) / 8
+    masked = full * np.triu(np.ones((channels, 32), np.float32))[None]
+    model, x = gossamer.quantize(layer), x * (np.arange(channels) >= 10)[None, None]
+    replicas = {"params": {"kernel": np.stack([masked, full])}}
+    trained = jax.jit(jax.vmap(train(model.apply), (0, None)))(replicas, x)
+    assert not trained[0, ..., :10].any()
+    for kernel, expected in zip((masked, full), trained, strict=True):
+        small = gossamer.pack_model(model, {"params": {"kernel": kernel}})
+        np.testing.assert_allclose(small(x), expected, atol=ATOL)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("axis", [0, 1], ids=["inputs", "outputs"])
+def test_shards_of_a_causal_matrix_keep_its_zeros(axis):
+    network, params = gossamer.quantize(dense), {"kernel": np.triu(draw(128, 128)) / 8}
+    is_past = np.arange(128) < 120
+    x = draw(8, 128) * ~is_past[None]
+    sharded = jax.shard_map(
+        network if axis else lambda *inputs: jax.lax.psum(network(*inputs), "model"),
+        mesh=gossamer.make_mesh((8,), ("model",)),
+        in_specs=(jax.P(None, "model"), jax.P())
+        if axis
+        else (jax.P("model"), jax.P(None, "model")),
+        out_specs=jax.P(None, "model") if axis else jax.P(),
+    )
+    trained = np.asarray(jax.jit(train(sharded))(params, x))
+    assert not trained[:, is_past].any()
+    np.testing.assert_allclose(gossamer.pack_model(network, params)(x), trained, atol=ATOL)

@@ -88,7 +88,6 @@ def test_boxes_and_masks_are_restored_and_the_argument_selects_the_rules():
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:This policy rotates")
 def test_release_0_5_0_rounds_a_mask_and_a_table_that_is_compared():
     def function(params, x):
         return (x @ params["mask"]) * (params["table"][np.arange(4)] > 0) @ params["kernel"]

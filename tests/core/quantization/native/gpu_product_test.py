@@ -7,6 +7,8 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization.native import few_rows, gpu_product
+from gossamer.core.quantization.native.device_check import make_up_operands
+from gossamer.core.quantization.native.smoothing import SwitchedSmoothing
 
 from . import few_rows_cases as cases
 
@@ -48,3 +50,19 @@ def test_the_rounding_kernel_alone_gives_the_same_sums(sizes):
     operands.x[0, 1, -1], expected[0, 1] = np.inf, np.nan
     actual = jax.jit(few_rows.multiply_after_kernel, static_argnums=1)(operands, format)
     np.testing.assert_array_equal(actual, expected)
+
+
+@pytest.mark.slow
+def test_the_rounding_kernel_reads_each_matrixs_switch(multiply):
+    operands, format, _ = cases.draw(2, 3, 128, 17, 4, 128)
+    switched = operands._replace(smoothing=SwitchedSmoothing(operands.smoothing, np.empty((2, 1))))
+    switched = make_up_operands(switched, format)
+    np.testing.assert_array_equal(switched.smoothing.is_rotated, [[1], [0]])
+    always = switched._replace(smoothing=switched.smoothing.factors)
+    rotated, plain = (
+        jax.jit(few_rows.multiply_unpacked, static_argnums=1)(
+            always, format._replace(rotation=size)
+        )
+        for size in (128, 1)
+    )
+    np.testing.assert_array_equal(multiply(switched, format), [rotated[0], plain[1]])

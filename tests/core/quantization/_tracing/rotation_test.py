@@ -1,4 +1,4 @@
-"""What a weight's values say survives `quantize`, or a warning names the weight."""
+"""What a weight's values say survives the rotation in `quantize`."""
 
 import flax.linen as nn
 import jax
@@ -39,22 +39,8 @@ def test_a_frozen_filter_bank_stays_exact():
     assert gossamer.pack_model(network, params).report.bits == {"bank": 32, "kernel": 4}
 
     earlier = gossamer.quantize(listen, release="0.6.0")
-    with pytest.warns(UserWarning, match="zeros of bank"):
-        earlier.init(params, X)
+    earlier.init(params, X)
     assert gossamer.pack_model(earlier, params).report.bits == {"bank": 4, "kernel": 4}
-
-
-def test_lost_zeros_are_named_once_their_values_are_seen():
-    pruned = np.where(np.abs(DENSE) > 0.7, DENSE, 0)
-    params, network = {"kernel": pruned}, gossamer.quantize(dense)
-    with pytest.warns(UserWarning, match="zeros of kernel"):
-        network.init(params, X)
-    gossamer.pack_model(network, params)  # not again
-
-    module = gossamer.quantize(nn.Dense(32, use_bias=False))
-    jax.eval_shape(module.apply, {"params": params}, X)
-    with pytest.warns(UserWarning, match="zeros of params/kernel"):
-        gossamer.pack_model(module, {"params": params})
 
 
 def find_error(found, expected):
@@ -135,13 +121,6 @@ def test_the_default_has_activations_of_eight_bits():
     )
     np.testing.assert_array_equal(default, eight)
     assert find_error(default, X @ WIDE) < 0.8 * find_error(four, X @ WIDE)
-
-
-def test_usual_first_values_and_policies_without_rotation_are_not_told_of():
-    padded = np.where(np.arange(32) < 16, DENSE, 0)  # half of its outputs are zero
-    for kernel in 0 * DENSE, np.eye(32, dtype=np.float32), padded:
-        gossamer.quantize(dense).init({"kernel": kernel}, X)
-    gossamer.quantize(dense, gossamer.q4_0()).init({"kernel": np.tril(DENSE)}, X)
 
 
 @pytest.mark.sampled(0, 1)
