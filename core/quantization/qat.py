@@ -43,7 +43,7 @@ from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
-from .modules import frameworks, named_policies
+from .modules import frameworks, named_policies, seen_calls
 from .policy import Policy, low_bits, with_defaults_of_0_10
 
 _serialization.register()
@@ -253,6 +253,7 @@ class QuantizedFunction:
     edition: Edition
     _has_clips: bool = False
     closed_over_shapes: Sequence[tuple[int, ...]] = ()  # of float arrays in the closure
+    other_vectors: frozenset[bytes] = frozenset()  # fingerprints, also of those among the inputs
 
     @functools.cached_property
     def plan(self) -> Plan:
@@ -284,6 +285,7 @@ class QuantizedFunction:
         traced = self._trace(params, None, inputs, keywords, is_init=True)
         # After `straight_through`, `pack_model` logs these, as they may be stale batch statistics.
         self.closed_over_shapes = traced.list_closed_over_shapes()
+        self.other_vectors = seen_calls.take_fingerprints(traced.list_other_vectors())
         clips = traced.calibrate()
         self._has_clips |= bool(clips)
         return clips
@@ -355,6 +357,7 @@ class QuantizedFunction:
         """
         plan = self.plan
         plan.note_call(_arrays_by_path(params))
+        seen_calls.note_variables(params)
         traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
         # `init` often sees full weights, and training sees shards. So while only `init` has run,
         # the decisions are provisional, and a later call may overrule them.

@@ -40,6 +40,7 @@ from ._tracing.recipes import abridge
 from ._tracing.traced import Traced
 from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .dequantization import as_floats, warn_of_split_groups
+from .modules import seen_calls
 from .policy import Policy, low_bits
 from .qat import find_function, quantize
 from .quantizer import with_gradients_of
@@ -168,9 +169,15 @@ class Rounding:
         release: str | None,
     ):
         """Stores the arguments of `straight_through`; nothing is traced until `attach`."""
-        self.function, self._inputs = function, inputs
-        # Without the lambda, `quantize` would treat a callable module as a model to copy.
-        network = quantize(lambda *inputs: function(*inputs), policy, lora=lora, release=release)
+        self.function, self.inputs = function, inputs
+        self.linen_norms: list[str] = []  # the paths of the Linen batch norms that it runs
+        self.has_trained = False  # whether this process has called `update`
+
+        def watched(params: Any, *inputs: Any) -> Any:
+            with seen_calls.watch_linen_norms(inputs) as self.linen_norms:
+                return function(params, *inputs)
+
+        network = quantize(watched, policy, lora=lora, release=release)
         self._quantized = find_function(network)
         self._like: Any = None  # a pytree of the parameters' shapes and dtypes
         self._recipes: list[Recipe | Grid | None] = []  # for each array; None keeps it in float
@@ -257,9 +264,14 @@ class Rounding:
 
         return jax.tree.map(restore, self._like, params)
 
+    @property
+    def vectors_before_training(self) -> frozenset[bytes]:
+        """The fingerprints of the function's other vectors at the start, if training followed."""
+        return self._quantized.other_vectors if self.has_trained else frozenset()
+
     def list_read_shapes(self) -> list[tuple[int, ...]]:
         """Lists the shapes of the arrays besides the parameters on which the function depends."""
-        return Traced(self.function, self._like, self._inputs, {}).list_read_shapes()
+        return Traced(self.function, self._like, self.inputs, {}).list_read_shapes()
 
     def log_unseen_arrays(self) -> None:
         """Logs if the function closes over arrays; they may be stale, or mere constants."""
@@ -288,7 +300,7 @@ class Rounding:
             trees.refuse_complex(params, "`straight_through`")
         try:
             # This traces the model, and returns the clipping thresholds that the policy learns.
-            clips = self._quantized.init(params, *self._inputs)
+            clips = self._quantized.init(params, *self.inputs)
         except NameError as error:
             if "unbound axis name" not in str(error):
                 raise
@@ -309,7 +321,6 @@ class Rounding:
                 "`function` gathers its weights from shards, but the optimizer needs the full "
                 f"weights to quantize them. To fix this, {_SHARD_MAP_REMEDY}."
             ) from error
-        # Settle how each weight is quantized, so that later values do not change that choice.
         self._quantized.plan.begin_training()
         warn_of_split_groups(weights)
         leaves = jax.tree.leaves(weights, is_trainable)
@@ -372,6 +383,7 @@ class _Transform(NamedTuple):
         _check_is_last()
         params = _drop_leaves_without_gradient(params, updates)
         self.rounding.attach(params)  # traces the model, if this process has not called `init`
+        self.rounding.has_trained = True
         map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
 
         state = self._widen_state(state)

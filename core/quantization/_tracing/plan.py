@@ -103,6 +103,9 @@ class Plan(Opaque):
     is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
     # For each statistic of an NNX module that a call has seen, whether any call has updated it.
     updates_statistic: Mapping[str, bool] = types.MappingProxyType({})
+    # The arguments of each (module path, method), and fingerprints by module; see `seen_calls`.
+    calls: Mapping[tuple[str, str], Any] = types.MappingProxyType({})
+    statistics_before_training: Mapping[str, frozenset[bytes]] = types.MappingProxyType({})
     merged_factors: Collection[str] = ()  # of a packed model; see `lora_packed`
     _is_training = False  # whether the current call is being differentiated
     _has_trained = False  # whether any call so far was
@@ -334,7 +337,7 @@ class Plan(Opaque):
 
     def note_call(self, params: Mapping[str, Any]) -> None:
         """Records, before a call runs, whether it trains."""
-        self._is_training = _is_differentiating()
+        self._is_training = is_differentiating()
         # The first training call fixes which weights are exempt, so it reads their values even if
         # an earlier call has read the same arrays. Once training has begun, this does nothing.
         self.find_zeros(params, again=self._is_training)
@@ -527,7 +530,7 @@ class Plan(Opaque):
         return inherited
 
 
-def _is_differentiating() -> bool:
+def is_differentiating() -> bool:
     """Tells whether JAX's autodiff is among the callers; tracers would hide it under `jax.jit`."""
     autodiff = ad.JVPTracer.__module__
     return any(frame.f_globals.get("__name__") == autodiff for frame in callers())

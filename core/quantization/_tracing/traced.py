@@ -55,7 +55,7 @@ from . import (
     weights,
 )
 from .activations import Site
-from .arguments import is_array, split_static
+from .arguments import is_array, is_key, split_static
 from .effects import Effects
 from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors
@@ -271,6 +271,11 @@ class Traced:
         _, constants = open_jaxpr(self._program.jaxpr)
         arrays = [x for x in constants if isinstance(x, jax.Array) and id(x) not in self._input_ids]
         return [x.shape for x in arrays if jnp.issubdtype(x.dtype, jnp.floating)]
+
+    def list_other_vectors(self) -> list[Any]:
+        """Lists the vectors among the inputs and in the closure, such as batch statistics."""
+        _, constants = open_jaxpr(self._program.jaxpr)
+        return [x for x in (*constants, *self._inputs) if jnp.ndim(x) == 1 and not is_key(x)]
 
     def list_read_shapes(self) -> list[tuple[int, ...]]:
         """Lists the shapes of the inputs and constants on which the function's results depend."""

@@ -18,7 +18,7 @@ from .._tracing.call import Call
 from .._tracing.plan import Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
-from . import marks, methods
+from . import marks, methods, seen_calls
 from .marks import MARK, Mark
 
 CLIPS = "quantization_clips"
@@ -71,10 +71,11 @@ def for_inference(module: Any) -> Any:
 def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
     """See `Library.list_training_norms`."""
     layers, norms = _equinox().nn, []
-    for path, layer in _list_modules(module):
+    for path, layer in list_modules(module):
         if isinstance(layer, layers.BatchNorm) and not layer.inference and state is not None:
             indices = [x for _, x in _list_parts(layer) if isinstance(x, layers.StateIndex)]
-            norms.append(marks.Norm(path, jax.tree.leaves([*map(state.get, indices)]), None))
+            statistics = jax.tree.leaves([*map(state.get, indices)])
+            norms.append(marks.Norm(path, statistics, None, layer.axis_name))
     return norms
 
 
@@ -103,12 +104,17 @@ def has_state(module: Any) -> bool:
     """Tells whether a module keeps arrays in an `equinox.nn.State` that it does not hold."""
     if any(map(is_state, jax.tree.leaves(module, is_state))):
         return False
-    return any(isinstance(part, _equinox().nn.StateIndex) for _, part in _list_modules(module))
+    return any(isinstance(part, _equinox().nn.StateIndex) for _, part in list_modules(module))
 
 
 def is_state(value: Any) -> bool:
     """Tells whether a value is an `equinox.nn.State`."""
     return "equinox" in sys.modules and isinstance(value, _equinox().nn.State)
+
+
+def without_states(tree: Any) -> Any:
+    """Replaces each `equinox.nn.State` in a pytree by `seen_calls.STATE`."""
+    return jax.tree.map(lambda x: seen_calls.STATE if is_state(x) else x, tree, is_leaf=is_state)
 
 
 @functools.cache
@@ -126,12 +132,16 @@ def _subclass(kind: type, has_init: bool, has_clips: bool) -> type:
 def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any:
     """Runs a method; the modules that it returns, as with a new cache, are quantized again."""
     weights = find_weights(module)
+    states = [*filter(is_state, (*inputs, *keywords.values()))]
+    if states and (own := vars(module).get(MARK)):
+        arguments = without_states((inputs, keywords))
+        seen_calls.note_call(own.plan, own.path, method.name, arguments, jax.tree.leaves(states))
 
     def review(call: Call) -> None:
         returned = [node for node in objects.walk(call.effects.outputs) if _is_module(node)]
         if not returned:
             return
-        originals, unchanged, marked = dict(_list_modules(module)), {}, []
+        originals, unchanged, marked = dict(list_modules(module)), {}, []
         for node in returned:
             leaves = dict(named_leaves(node))
             origins = {key: path for key, x in leaves.items() if (path := call.find_origin(x))}
@@ -150,7 +160,7 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
             marked.append((node, path))
         values = {key: lambda x=x: getattr(x, "value", x) for key, x in unchanged.items()}
         for node, path in marked:
-            for key, part in [*_list_modules(node, path)]:
+            for key, part in [*list_modules(node, path)]:
                 _mark_like(part, originals.get(key))
         objects.substitute([node for node, _ in marked], values)
 
@@ -200,11 +210,12 @@ def _map_parts(change: Callable[[str, Any], Any], module: Any) -> Any:
     return visit(plain, "")
 
 
-def _list_modules(module: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+def list_modules(module: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """See `Library.list_modules`."""
     yield path, module
     for key, part in _list_parts(module):
         if _is_module(part):
-            yield from _list_modules(part, marks.extend(path, key))
+            yield from list_modules(part, marks.extend(path, key))
 
 
 def _is_module(node: Any) -> bool:

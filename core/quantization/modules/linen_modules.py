@@ -24,7 +24,7 @@ from .._tracing.call import Call, run_call
 from .._tracing.effects import Effects
 from .._tracing.plan import Plan
 from .._tracing.traced import has_weights
-from . import linen_variables, methods
+from . import linen_variables, methods, seen_calls
 from .calibration import calibrate
 from .marks import MARK
 
@@ -105,7 +105,9 @@ class _Overrides:
         returns_variables = keywords.get("mutable", False) is not False
         # The objects that the call may change; `_run` carries these side effects out of its trace.
         reachable = module, inputs, keywords
-        return _run(getattr(self, MARK), run, variables, reachable, returns_variables)
+        result = _run(getattr(self, MARK), run, variables, reachable, returns_variables)
+        seen_calls.note_variables(variables, result[1] if returns_variables else None)
+        return result
 
     def init(self: Any, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """Initializes as the module does; learned clips get their first values from the inputs."""
@@ -378,4 +380,6 @@ def _calibrate(
     other_collections = {name: x for name, x in variables.items() if name != "params"}
     params_by_path = linen_variables.take_params(variables)
     clips = calibrate(plan, call, params_by_path, (other_collections, *inputs), keywords)
-    return linen_variables.add_clips(variables, clips)
+    calibrated = linen_variables.add_clips(variables, clips)
+    seen_calls.note_variables(calibrated)
+    return calibrated

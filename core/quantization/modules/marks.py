@@ -7,7 +7,7 @@ method runs on a copy that has the float classes again, so the calls within it a
 import dataclasses
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 import jax
@@ -57,6 +57,7 @@ class Norm:
     path: str
     statistics: list[jax.Array]  # its running statistics
     is_updated: bool | None  # by any call of the quantized module; None if no call was seen
+    axis_name: Any  # over which it averages, or None
 
 
 class Library(Protocol):
@@ -80,6 +81,10 @@ class Library(Protocol):
 
     def for_inference(self, module: Any) -> Any:
         """Returns a copy without dropout, whose normalizations use their running statistics."""
+        ...
+
+    def list_modules(self, module: Any) -> Iterable[tuple[str, Any]]:
+        """Lists a module and all its submodules, with their paths."""
         ...
 
     def list_training_norms(self, module: Any, state: Any) -> list[Norm]:

@@ -25,7 +25,7 @@ from .._tracing.call import Call
 from .._tracing.plan import CLIP_PREFIXES, Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
-from . import marks, methods
+from . import marks, methods, seen_calls
 from .marks import MARK, Mark
 
 # What belongs to one process or one call, and not to the model.
@@ -137,6 +137,11 @@ def for_inference(module: Any) -> Any:
     return copy
 
 
+def list_modules(module: Any) -> list[tuple[str, Any]]:
+    """See `Library.list_modules`."""
+    return [(x.path, x.node) for x in _walk(_Place(module)) if isinstance(x.node, nnx.Module)]
+
+
 def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
     """See `Library.list_training_norms`."""
     del state
@@ -145,7 +150,7 @@ def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
         if isinstance(layer, nnx.BatchNorm) and layer.use_running_average is False:
             statistics = [layer.mean.get_raw_value(), layer.var.get_raw_value()]
             recorded = own_mark and own_mark.plan.updates_statistic.get(own_mark.below("mean").path)
-            norms.append(marks.Norm(path, statistics, recorded))
+            norms.append(marks.Norm(path, statistics, recorded, layer.axis_name))
     return norms
 
 
@@ -275,6 +280,9 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
 
     statistics = {path: x for path, x in variables.items() if isinstance(x, nnx.BatchStat)}
     before = {path: x.get_raw_value() for path, x in statistics.items()}
+    if statistics and (own := vars(module).get(MARK)):
+        arguments = inputs, keywords
+        seen_calls.note_call(own.plan, own.path, method.name, arguments, [*before.values()])
     outputs = marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
     _record_updates(
         module, {path: x.get_raw_value() is not before[path] for path, x in statistics.items()}

@@ -25,7 +25,7 @@ from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
 from ..dequantization import as_floats, warn_of_split_groups
 from ..in_layers.sites import CLIPS
-from ..modules import equinox_modules, frameworks, marks, named_policies
+from ..modules import equinox_modules, frameworks, marks, named_policies, seen_calls
 from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import dequantize_tree, is_quantized
 from ..qat import QuantizedNetwork, find_function
@@ -141,8 +141,8 @@ def pack_model(
         class as `model`.
 
     Raises:
-        ValueError: if an NNX or Equinox module was trained with batch normalization, but its
-            running statistics were never updated, or its ``State`` is not passed.
+        ValueError: if the model's batch statistics are not passed, or if an NNX or Equinox module
+            would read running statistics whose updates training has dropped.
 
     Example:
         >>> import flax.linen as nn
@@ -164,6 +164,10 @@ def pack_model(
             "`variables=` is valid only together with `module=`. For other models, pass the "
             "variables positionally: `pack_model(model, variables)`."
         )
+    if qat_record is None and params is not None:
+        had_statistics = is_network and seen_calls.has_statistics(model.params)
+        needs_statistics = had_statistics or seen_calls.needs_statistics(params)
+        batch_statistics.check_linen_has_them(params, needs_statistics=needs_statistics)
     # A model whose own layers apply a named policy has its own packed form.
     if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
         return packed_by_layers
@@ -175,6 +179,8 @@ def pack_model(
     if module is not None:
         function, params = frameworks.complete_variables(module, params, variables)
         params = average_copies(params)  # such as batch statistics
+    if qat_record is not None:
+        batch_statistics.check_linen_has_them(params, needs_statistics=bool(qat_record.linen_norms))
     # Packing switches an NNX or Equinox module to its running statistics, so these must be trained.
     if isinstance(function, ModuleFunction) and (module is not None or not has_packed_params):
         batch_statistics.check_has_state(function)
