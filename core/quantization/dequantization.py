@@ -11,12 +11,13 @@ import math
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ..guards import user_warnings
 from ..jax_tools.trees import named_leaves
 from ._tracing.recipes import abridge
-from ._tracing.stored import all_numbers
+from ._tracing.stored import StoredWithFloats, all_numbers
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
 from .formats._q4_0 import Q4Zero
@@ -89,4 +90,7 @@ def _dequantize(weight: Any) -> jax.Array:
             "does not record their axis layout. Quantize the original float weights again."
         )
     # `all_numbers` dequantizes to [..., in, out], and `restore` undoes the layout.
-    return stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
+    values = stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
+    if isinstance(stored, StoredWithFloats):
+        return jnp.where(stored.is_buffer, stored.floats, values)
+    return values

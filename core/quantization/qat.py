@@ -281,7 +281,7 @@ class QuantizedFunction:
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
         """Decides how each weight is quantized, and returns thresholds calibrated on one batch."""
         # Parameters that look like masks, sinusoids or sparse filters may have to stay in float.
-        self.plan.constants = candidates.find_constants(_arrays_by_path(params))
+        self.plan.constants |= candidates.find_constants(_arrays_by_path(params))
         traced = self._trace(params, None, inputs, keywords, is_init=True)
         # After `straight_through`, `pack_model` logs these, as they may be stale batch statistics.
         self.closed_over_shapes = traced.list_closed_over_shapes()
@@ -318,7 +318,7 @@ class QuantizedFunction:
         shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
         if self.plan.has_decisions:
             self.plan.complete(shapes)  # Fills in missing decisions, and checks the shapes.
-            self.plan.find_zeros(_arrays_by_path(params), again=True)
+            self.plan.read_values(_arrays_by_path(params), again=True)
         with_lora = self.plan.merge_adapters(_arrays_by_path(params))
         adapters = self.plan.find_adapters()
 

@@ -206,7 +206,7 @@ class Call:
     def _find_decision(self, key: str) -> Decision | None:
         parameter = self._parameters[key]
         if key in self._undecided:
-            return parameter.plan.keep_zeros(parameter.name, self._first_choices.get(key))
+            return parameter.plan.as_applied(parameter.name, self._first_choices.get(key))
         return parameter.decision
 
     def _float_weight(self, key: str, recipe: Recipe) -> FloatWeight:

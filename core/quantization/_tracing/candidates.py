@@ -226,6 +226,15 @@ def is_filter(name: str, survey: Survey, constant: str | None) -> bool:
     return is_sparse and name in survey.frozen and survey.find_edition(name).recognizes_filters
 
 
+def list_float_kinds(name: str, survey: Survey, *, rotates: bool) -> tuple[str, ...]:
+    """Lists the kinds of values, such as `constants.MASK`, that keep a candidate in float."""
+    return tuple(
+        kind
+        for kind in (constants.MASK, constants.ONE_HOT, constants.SINES, constants.SPARSE)
+        if _find_buffer_evidence(name, survey, kind) or (rotates and is_filter(name, survey, kind))
+    )
+
+
 def find_obstacle(name: str, survey: Survey) -> str | None:
     """Names the barrier or concatenation that may hide a parameter's matmuls.
 

@@ -3,13 +3,16 @@
 equinox and ONNX keep such buffers among the weights, and a model may look up their rows just as
 it looks up embeddings.
 
-These buffers stay in float. An array is "at hand" if this process can read its values: it is no
+A parameter stays in float while its values are those of such a buffer. Training may change them,
+so each call tests them anew. An array is "at hand" if this process can read its values: it is no
 tracer, and all its shards are local.
 """
 
+import functools
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
@@ -37,34 +40,51 @@ def classify(table: Any) -> str | None:
     """
     if not is_at_hand(table):
         return None
+    # The rows may be those of a large file, which NumPy reads only in part.
+    tests = _test_kinds(np.asarray(table), np, np.float64)
+    return next((kind for kind, passes in tests.items() if passes), None)
+
+
+@functools.partial(jax.jit, static_argnames="kinds")
+def is_among(table: jax.Array, kinds: tuple[str, ...]) -> jax.Array:
+    """Whether `classify` gives one of `kinds` for an array, which may be traced."""
+    tests = _test_kinds(jax.lax.stop_gradient(table), jnp, jnp.float32)
+    return jnp.any(jnp.array([passes for kind, passes in tests.items() if kind in kinds], bool))
+
+
+def _test_kinds(table: Any, xp: Any, dtype: Any) -> dict[str, Any]:
+    """Tests a sample of rows for each kind, in NumPy or JAX (`xp`); at most one test passes."""
     # The longest axis but the last is taken for that of positions or tokens.
-    position_axis = int(np.argmax(table.shape[:-1]))
-    rows = np.moveaxis(np.asarray(table), position_axis, 0)
+    rows = xp.moveaxis(table, int(np.argmax(table.shape[:-1])), 0)
     if len(rows) < _SAMPLE_ROWS:
-        return None
+        return {}
     # The first two rows may be zeros for padding tokens.
     samples = [rows[start : start + _SAMPLE_ROWS] for start in (2, len(rows) // 2)]
-    samples = [sample.reshape(len(sample), -1).astype(np.float64) for sample in samples]
-    values = np.unique(np.concatenate(samples))
+    samples = [sample.reshape(len(sample), -1).astype(dtype) for sample in samples]
+    values = xp.concatenate(samples)
+    lowest, highest = values.min(), values.max()
+    is_varied = ~((values == lowest) | (values == highest)).all()  # it has three values or more
     # Zero and one other value: a mask, or one-hot if no row has two nonzero entries.
-    if len(values) == 2 and 0 in values and not np.isnan(values).any():
-        is_one_hot = np.count_nonzero(np.concatenate(samples), axis=1).max() == 1
-        return ONE_HOT if is_one_hot else MASK
-    has_sines = (
-        len(values) > 2 and np.isfinite(values).all() and all(map(_has_sine_columns, samples))
-    )
-    if has_sines:
-        return SINES
-    is_sparse = len(values) > 2 and np.mean(np.concatenate(samples) == 0) >= MIN_SHARE_OF_ZEROS
-    return SPARSE if is_sparse else None
+    is_binary = ~is_varied & ((lowest == 0) != (highest == 0))
+    is_one_hot = (values != 0).sum(1).max() == 1
+    is_finite = xp.isfinite(values).all()
+    first, second = (_has_sine_columns(xp.where(is_finite, x, 0), xp) for x in samples)
+    has_sines = is_varied & first & second
+    return {
+        ONE_HOT: is_binary & is_one_hot,
+        MASK: is_binary & ~is_one_hot,
+        SINES: has_sines,
+        SPARSE: is_varied & ~has_sines & ((values == 0).mean() >= MIN_SHARE_OF_ZEROS),
+    }
 
 
-def _has_sine_columns(rows: np.ndarray) -> bool:
+def _has_sine_columns(rows: Any, xp: Any) -> Any:
     """Tests each column for x[n - 1] + x[n + 1] = c x[n], which holds for sines and for lines."""
     middle, neighbors = rows[1:-1], rows[:-2] + rows[2:]
     # The least-squares fit of c for each column; the floor avoids 0 / 0 for a column of zeros.
-    factors = (middle * neighbors).sum(0) / np.maximum((middle**2).sum(0), 1e-300)
-    error = np.linalg.norm(neighbors - factors * middle)
+    squares = xp.maximum((middle**2).sum(0), xp.finfo(rows.dtype).tiny)
+    factors = (middle * neighbors).sum(0) / squares
+    error = xp.linalg.norm(neighbors - factors[None] * middle)
     # Against the variation, since a large common offset would pass as a line.
-    variation = np.linalg.norm(rows - rows.mean(0))
-    return bool(error < min(_SINE_TOLERANCE * np.linalg.norm(middle), 0.1 * variation))
+    variation = xp.linalg.norm(rows - rows.mean(0, keepdims=True))
+    return error < xp.minimum(_SINE_TOLERANCE * xp.linalg.norm(middle), 0.1 * variation)

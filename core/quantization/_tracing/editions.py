@@ -142,6 +142,11 @@ class Edition(enum.IntEnum):
         return self >= Edition.V0_13
 
     @property
+    def tests_constants_in_each_call(self) -> bool:
+        """Masks, sines and filters stay in float while they are such; else as first seen."""
+        return self >= Edition.V0_13
+
+    @property
     def merges_lora(self) -> bool:
         """LoRA adapters are merged by default, at least in the formats of other runtimes."""
         return self >= Edition.V0_11

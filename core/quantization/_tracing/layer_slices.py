@@ -176,7 +176,8 @@ def _narrow(weight: FloatWeight, views: list[View]) -> tuple[FloatWeight, list[V
 def _list_stack_axes(weight: FloatWeight, views: Sequence[View]) -> list[_StackAxis]:
     """Lists the axes along which a weight can be sliced without changing its quantized values."""
     layout = weight.recipe.layout
-    if weight.recipe.quantizer.blocks == TENSOR or not all(map(layout.locate, views)):
+    is_one_unit = weight.recipe.quantizer.blocks == TENSOR or weight.recipe.float_kinds
+    if is_one_unit or not all(map(layout.locate, views)):
         return []
     # JAX refuses to slice an axis that is sharded explicitly.
     spec = jax.typeof(weight.values).sharding.spec

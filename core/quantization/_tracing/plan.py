@@ -109,7 +109,7 @@ class Plan(Opaque):
     merged_factors: Collection[str] = ()  # of a packed model; see `lora_packed`
     _is_training = False  # whether the current call is being differentiated
     _has_trained = False  # whether any call so far was
-    _unrotated: frozenset[str] = frozenset()  # weights with structural zeros; see `find_zeros`
+    _unrotated: frozenset[str] = frozenset()  # weights with structural zeros; see `read_values`
     _array_ids: Mapping[str, int] = types.MappingProxyType({})  # the arrays that it read last
     _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # complex matrices matching a rule
@@ -163,6 +163,11 @@ class Plan(Opaque):
         """The key of this plan's model in `_DECISIONS_BY_MODEL` and `_ADAPTED`."""
         matrices = frozenset(self._shapes.items())
         return _Model(self.kind, matrices, self.edition, self._lora_argument)
+
+    @property
+    def _is_linen(self) -> bool:
+        """Whether the model is a Linen module, whose kind is its class."""
+        return isinstance(self.kind, type)
 
     def choose_lora(self, lora: bool | None) -> None:
         """Applies the argument `lora` of a public function; a new plan merges no adapters."""
@@ -329,18 +334,17 @@ class Plan(Opaque):
     def for_packing(self, name: str, value: Any) -> Decision | None:
         """Returns the decision with which a full weight gets the quantized values of training."""
         decision, shard = self.find(name, value.shape), self._shards.get(name)
-        decision = self.keep_zeros(name, decision)
+        decision = self.as_applied(name, decision)
         if shard is None or not shard.is_part_of(value.shape) or not isinstance(decision, Recipe):
             return decision
-        trained = shard._replace(decision=self.keep_zeros(name, shard.decision))
+        trained = shard._replace(decision=self.as_applied(name, shard.decision))
         return trained.join_exactly(value, name) or decision
 
     def note_call(self, params: Mapping[str, Any]) -> None:
         """Records, before a call runs, whether it trains."""
         self._is_training = is_differentiating()
-        # The first training call fixes which weights are exempt, so it reads their values even if
-        # an earlier call has read the same arrays. Once training has begun, this does nothing.
-        self.find_zeros(params, again=self._is_training)
+        # The first training call reads the values even if an earlier call has read the same arrays.
+        self.read_values(params, again=self._is_training)
         if self._is_training:
             self.begin_training()
 
@@ -348,37 +352,44 @@ class Plan(Opaque):
         """Marks the start of training; then only sharded training calls change a decision."""
         self._has_trained = True
 
-    def find_zeros(self, params: Mapping[str, Any], *, again: bool) -> None:
-        """Under the rules of 0.12.0, exempts patterns of zeros from the rotation before training.
+    def read_values(self, params: Mapping[str, Any], *, again: bool) -> None:
+        """Before training, notes which weights look like buffers, and so must be tested in calls.
 
-        Reading the values takes time, so the same array is read only once, unless `again`.
+        Under the rules of 0.12.0, it notes those with a pattern of zeros instead. Reading the
+        values takes time, so the same array is read only once, unless `again`.
         """
-        if self._has_trained or not self.edition.reads_zeros_once:
+        # Linen keeps buffers out of its parameters.
+        finds_buffers = self.edition.tests_constants_in_each_call and not self._is_linen
+        if self._has_trained or not (finds_buffers or self.edition.reads_zeros_once):
             return
-        # Only `Stepped` quantizers rotate their weights.
-        rotated = {
+        large = {
             name: x
             for name, x in params.items()
-            if isinstance(self.policy.weight(name), Stepped) and candidates.is_large(x)
+            if candidates.is_large(x) and recipes.selects_own_weights(self.policy.weight(name))
         }
-        if not rotated:
-            return
         # Under `jax.jit` or `jax.grad`, `find_sources` gives the concrete arrays behind tracers.
-        for name, array in jit_arguments.find_sources(rotated).items():
+        for name, array in jit_arguments.find_sources(large).items():
             was_read = self._array_ids.get(name) == id(array)
             if not constants.is_at_hand(array) or (was_read and not again):
                 continue
             self._array_ids = {**self._array_ids, name: id(array)}
-            if zeros.has_structural_zeros(array):
+            if finds_buffers:
+                self.constants = self.constants | candidates.find_constants({name: array})
+            elif zeros.has_structural_zeros(array):
                 self._unrotated |= {name}
             else:
                 self._unrotated -= {name}
 
-    def keep_zeros[AnyDecision: Decision | None](
+    def as_applied[AnyDecision: Decision | None](
         self, name: str, decision: AnyDecision
     ) -> AnyDecision:
-        """Returns a weight's decision as it is applied: unrotated, if `find_zeros` says so."""
-        if name in self._unrotated and isinstance(decision, Recipe):
+        """Adapts a weight's recorded decision to what `read_values` has found."""
+        if not isinstance(decision, Recipe):
+            return decision
+        # Testing for a buffer doubles a weight's matmuls, and training turns no weight into one.
+        if decision.float_kinds and self.constants.get(name) not in decision.float_kinds:
+            return dataclasses.replace(decision, float_kinds=())
+        if name in self._unrotated and isinstance(decision.quantizer, Stepped):
             return dataclasses.replace(decision, rotates=False)
         return decision
 
@@ -460,8 +471,7 @@ class Plan(Opaque):
         if (self.policy, self._decisions) in registered:
             return
         # Instances of one Linen class may run on the same variables, so they should agree.
-        is_linen_class = isinstance(self.kind, type)
-        if is_linen_class:
+        if self._is_linen:
             _warn_of_conflict(self._decisions, self._list_registered_decisions())
         registered.append((self.policy, self._decisions))
 
@@ -566,7 +576,7 @@ class Parameter(NamedTuple):
     @property
     def decision(self) -> Decision | None:
         """The plan's decision: a `Recipe`, a `Grid`, a reason to stay in float, or None so far."""
-        return self.plan.keep_zeros(self.name, self.plan.find(self.name, self.value.shape))
+        return self.plan.as_applied(self.name, self.plan.find(self.name, self.value.shape))
 
     def with_rounding(self, rounding: Recipe | Grid) -> Trainable:
         """Returns a `Trainable`: the weight, its clipping thresholds and how to quantize it."""
@@ -661,7 +671,7 @@ def attach_roundings(by_path: Mapping[str, Any]) -> dict[str, Any]:
         keys = {x.name: key for key, x in parameters.items() if x.plan is plan}
         values = {name: parameters[key].value for name, key in keys.items()}
         plan.complete({name: x.shape for name, x in values.items() if plan.covers(name, x)})
-        plan.find_zeros(values, again=True)
+        plan.read_values(values, again=True)
 
         merged, adapters = plan.merge_adapters(values), plan.find_adapters()
         merged_values |= {keys[name]: value for name, value in merged.items()}

@@ -48,7 +48,16 @@ from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, Tensor, mark, unmarked_matmul
 from . import convolutions
 from .layouts import Axes, elements
-from .stored import BY_ROW, Stored, fake_quantize_inputs, is_fused, multiply, read, round_rows
+from .stored import (
+    BY_ROW,
+    Stored,
+    StoredWithFloats,
+    fake_quantize_inputs,
+    is_fused,
+    multiply,
+    read,
+    round_rows,
+)
 from .views import View
 
 KINDS = ("dot_general", "ragged_dot_general", *depthwise.CONVOLUTIONS)
@@ -122,7 +131,15 @@ def arrange(
         if not x.size:
             return jnp.zeros(getattr(equation.outvars[0].aval, "shape"), dtype)  # noqa: B009
         y = product.run(stored, rounding).astype(dtype)
-        return y if kind == "dot_general" else _fill_result(y, equation, operands, view)
+        y = y if kind == "dot_general" else _fill_result(y, equation, operands, view)
+        if not isinstance(stored, StoredWithFloats):
+            return y
+        floats = stored.read_floats(view) if masked is None else masked
+        in_float = [*operands]
+        in_float[place] = floats.astype(getattr(equation.invars[place].aval, "dtype"))  # noqa: B009
+        with mark(name, floats, x):
+            (exact,) = bind(equation, in_float)
+        return jnp.where(stored.is_buffer, exact, y)
 
     return Product(product.use, run)
 

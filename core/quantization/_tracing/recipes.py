@@ -67,7 +67,7 @@ _MAX_NAMES = 3  # that a warning lists for each reason
 
 def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
     """Whether a parameter is eligible for a quantizer, judged before its uses are known."""
-    return candidates.is_large(parameter) if _selects_own_weights(quantizer) else bool(quantizer)
+    return candidates.is_large(parameter) if selects_own_weights(quantizer) else bool(quantizer)
 
 
 def judge(
@@ -118,6 +118,29 @@ def choose(
     # The quantizers of `low_bits` and of other runtimes' formats skip unsuitable parameters.
     if name in survey.routers and not is_named:
         return candidates.ROUTER
+
+    def choose_for(values: Mapping[str, str]) -> Recipe | str:
+        return _choose_for_candidate(name, shape, quantizer, site, survey, values, is_named)
+
+    if not survey.find_edition(name).tests_constants_in_each_call:
+        return choose_for(constants)
+    recipe = choose_for({})
+    if isinstance(recipe, str):  # The values may give a reason that users expect.
+        return choose_for(constants)
+    float_kinds = candidates.list_float_kinds(name, survey, rotates=isinstance(quantizer, Stepped))
+    return dataclasses.replace(recipe, float_kinds=float_kinds)
+
+
+def _choose_for_candidate(
+    name: str,
+    shape: tuple[int, ...],
+    quantizer: Quantizer,
+    site: Site,
+    survey: Survey,
+    constants: Mapping[str, str],
+    is_named: bool,
+) -> Recipe | str:
+    """Implements `choose` for a quantizer that skips unsuitable parameters."""
     candidate = judge(name, shape, site, survey, constants)
     if isinstance(candidate, str):
         return candidate
@@ -223,7 +246,7 @@ def is_required(policy: Policy, name: str) -> bool:
 
     `low_bits` and `q4_0` choose their weights themselves, and a catch-all rule also matches biases.
     """
-    return not _selects_own_weights(policy.weight(name)) and policy.names(name)
+    return not selects_own_weights(policy.weight(name)) and policy.names(name)
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
@@ -263,7 +286,7 @@ def warn_of_floats(
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):
         is_small = sizes[name] < candidates.MIN_ELEMENTS
-        if _selects_own_weights(policy.weight(name)) and is_small:
+        if selects_own_weights(policy.weight(name)) and is_small:
             by_reason[candidates.SMALL].append(name)
         elif isinstance(decisions.get(name), str):
             by_reason[decisions[name]].append(name)
@@ -312,7 +335,7 @@ def abridge(names: list[str]) -> str:
     return ", ".join(names[:_MAX_NAMES]) + more
 
 
-def _selects_own_weights(quantizer: Quantizer | None) -> bool:
+def selects_own_weights(quantizer: Quantizer | None) -> bool:
     """Whether a quantizer selects its own weights, skipping small arrays and non-matrices."""
     return quantizer is not None and quantizer.chooses_weights
 

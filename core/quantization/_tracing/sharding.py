@@ -28,7 +28,7 @@ from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 from ...jax_tools import varying
 from ..native.packed_codes import PackedCodes
 from .layouts import Layout
-from .stored import Stored, input_clips
+from .stored import Stored, StoredWithFloats, input_clips
 from .views import View
 
 
@@ -104,6 +104,8 @@ def is_stack(stored: Stored) -> bool:
 
     That needs a stack of matrices along that axis, each with its own scales, and no input clips.
     """
+    if isinstance(stored, StoredWithFloats):  # which has one flag for all matrices
+        return False
     has_stack_first = stored.layout is not None and stored.layout.axes.stack[:1] == (0,)
     codes = stored.codes
     has_own_scales = codes.scale.shape[:-2] == codes.shape[:-2]  # for each matrix

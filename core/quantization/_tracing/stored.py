@@ -113,6 +113,21 @@ class StoredWithClips(Stored):
 
 @jax.tree_util.register_dataclass
 @dataclasses.dataclass(frozen=True)
+class StoredWithFloats(StoredWithClips):
+    """In training, a weight that is used in float while it is a buffer; see `constants`."""
+
+    floats: jax.Array = dataclasses.field(kw_only=True)
+    """The original parameter."""
+    is_buffer: jax.Array = dataclasses.field(kw_only=True)
+    """``[]`` bool."""
+
+    def read_floats(self, view: View) -> jax.Array:
+        """Returns the elements of a view of the original parameter."""
+        return fill(self.floats.ravel()[elements(view, range(len(view.shape)))], view)
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
 class StoredInFormat(Stored):
     """A stored weight whose codes and scales another runtime can store exactly."""
 
@@ -123,7 +138,8 @@ class StoredInFormat(Stored):
 def attach_clips(stored: Stored, clips: Params) -> Stored:
     """Returns a weight that carries the clipping thresholds of its inputs, if there are any."""
     fields: dict[str, Any] = {**vars(stored), "clips": clips}
-    return StoredWithClips(**fields) if clips else stored
+    kind = type(stored) if isinstance(stored, StoredWithClips) else StoredWithClips
+    return kind(**fields) if clips else stored
 
 
 def input_clips(stored: Stored) -> Params:
@@ -361,7 +377,10 @@ def read(view: View, stored: Stored, name: str, *, for_gradients: bool = False) 
     `audit`. With `for_gradients`, only a backward pass needs the values, so they may come from
     `Stored.numbers`, which need no unpacking.
     """
-    return fill(_read_elements(view, stored, name, for_gradients), view)
+    values = fill(_read_elements(view, stored, name, for_gradients), view)
+    if isinstance(stored, StoredWithFloats):
+        return jnp.where(stored.is_buffer, stored.read_floats(view), values)
+    return values
 
 
 def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -> jax.Array:

@@ -174,7 +174,7 @@ class Traced:
         chosen = {name: self._choose(name, self._sites[name]) for name in to_quantize}
         recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {
-            name: plan.keep_zeros(name, x) for name, x in chosen.items() if isinstance(x, Recipe)
+            name: plan.as_applied(name, x) for name, x in chosen.items() if isinstance(x, Recipe)
         }
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
         if plan.lora is not None and self.adapters:
@@ -350,11 +350,11 @@ class Traced:
         unchanged model does not add the adapter a second time.
         """
         adapters = self._program.adapters
-        quantized = {
-            name: self._round(name, recipe.merging(name, adapters), clips)
-            for name, recipe in self.recipes.items()
-        }
-        packed = {name: weights.for_inference(x, name) for name, x in quantized.items()}
+        packed = {}
+        for name, recipe in self.recipes.items():
+            packed[name] = merged = self._float_weight(name).merge()
+            if settled := recipe.merging(name, adapters).settle(merged):
+                packed[name] = weights.for_inference(self._round(name, settled, clips), name)
         zeroed_factors = {
             adapter.up: jnp.zeros_like(self._leaves[adapter.up]) for adapter in adapters.values()
         }

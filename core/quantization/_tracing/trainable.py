@@ -35,6 +35,7 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.core import Tracer
 
 from ...jax_tools.jaxprs import mark_matrices
 from ..formats._stepped import Stepped
@@ -42,7 +43,7 @@ from ..native.packed_codes import GROUP, PackedCodes
 from ..native.smoothing import factors_of, with_factors
 from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize
-from . import convolutions, rotation, sharding, weights
+from . import constants, convolutions, rotation, sharding, weights
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .lora import Adapters
@@ -50,6 +51,7 @@ from .stored import (
     MergedAdapter,
     Stored,
     StoredInFormat,
+    StoredWithFloats,
     attach_clips,
     find_unused_inputs,
     from_code_basis,
@@ -76,8 +78,20 @@ class Recipe:
     site: str
     edition: Edition = CURRENT_EDITION
     balances_inputs: bool = False  # before a rotation; see `rotation`
-    rotates: bool = True  # False only under the rules of 0.12.0; see `Plan.find_zeros`
+    rotates: bool = True  # False only under the rules of 0.12.0; see `Plan.read_values`
     adapter: MergedAdapter | None = None  # only while a model is packed
+    float_kinds: tuple[
+        str, ...
+    ] = ()  # it is used in float while it has such values; see `constants`
+
+    def settle(self, weight: jax.Array) -> "Recipe | None":
+        """Returns the recipe that packs a weight; None for a buffer, which stays in float."""
+        if not self.float_kinds:
+            return self
+        is_buffer = constants.is_among(weight, self.float_kinds)
+        if isinstance(is_buffer, Tracer) or is_buffer:  # A traced one has been seen as a buffer.
+            return None
+        return dataclasses.replace(self, float_kinds=())
 
     def merging(self, name: str, adapters: Adapters) -> "Recipe":
         """Returns a copy that records the LoRA adapter merged into the weight `name`, if any."""
@@ -106,13 +120,17 @@ class Recipe:
         else:
             packs = self.packs and for_products
             stored = weights.round_weight(weight, clips, self.quantizer, self.layout, packs)
-        return dataclasses.replace(
+        stored = dataclasses.replace(
             stored,
             activation=self.activation,
             site=self.site,
             edition=self.edition.in_files,
             adapter=self.adapter,
         )
+        if not self.float_kinds:
+            return stored
+        is_buffer = constants.is_among(weight, self.float_kinds)
+        return StoredWithFloats(**vars(stored), floats=jnp.asarray(weight), is_buffer=is_buffer)
 
 
 class _FixedRows(NamedTuple):

@@ -19,7 +19,7 @@ def calibrate(
     `function` takes all or some of `params`, by path, and then the inputs and keywords.
     """
     plan.check(params)
-    plan.find_zeros(params, again=False)
+    plan.read_values(params, again=False)
     covered = {name: x for name, x in params.items() if plan.covers(name, x)}
     try:
         traced = Traced(function, params, inputs, keywords, plan)

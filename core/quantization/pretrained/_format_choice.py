@@ -87,6 +87,9 @@ def choose(
         if not isinstance(recipe, Recipe) or name in buffers:
             continue
         assert isinstance(recipe.quantizer, RuntimeFormat)
+        if plan.constants.get(name) in recipe.float_kinds:
+            decisions[name, shape] = candidates.CONSTANT
+            continue
         if recipe.layout.matrices[-2] % recipe.quantizer.group_size:
             decisions[name, shape] = recipes.describe_partial_group(recipe.quantizer.group_size)
             continue

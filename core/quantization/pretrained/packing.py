@@ -22,7 +22,7 @@ from .._tracing import plan, weights
 from .._tracing.editions import CURRENT_EDITION, find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
-from .._tracing.trainable import Grid, is_trainable, of_stored, register_with_flax
+from .._tracing.trainable import Grid, Recipe, is_trainable, of_stored, register_with_flax
 from ..dequantization import as_floats, warn_of_split_groups
 from ..in_layers.sites import CLIPS
 from ..modules import equinox_modules, frameworks, marks, named_policies, seen_calls
@@ -343,7 +343,15 @@ def _collect_trained_weights(model: Any, params: Any, clips: Clips | None) -> tu
     """Like `attach_roundings`, and averages weights whose copies differ between devices."""
     function, params = attach_roundings(model, params, clips)
     _check_is_one_replica(params)
-    return function, average_copies(params)
+    return function, jax.tree.map(_settle, average_copies(params), is_leaf=is_weight)
+
+
+def _settle(leaf: Any) -> Any:
+    """Unwraps a `Trainable` whose values are those of a mask or another buffer."""
+    if not is_trainable(leaf) or not isinstance(leaf.rounding, Recipe):
+        return leaf
+    recipe = leaf.rounding.settle(leaf.weight)
+    return leaf.weight if recipe is None else dataclasses.replace(leaf, rounding=recipe)
 
 
 def attach_roundings(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
