@@ -23,6 +23,7 @@ import jax.numpy as jnp
 from ..jax_tools import varying
 from .derivatives import jacobian_products
 from .directional import Loss
+from .precision import in_float32
 
 # (params, block of examples, weights [B], vector) -> vector, both like the parameters
 Curvature = Callable[[Any, Any, jax.Array, Any], Any]
@@ -145,7 +146,7 @@ class System(NamedTuple):
 
         def add(total, block):
             examples, weights = block
-            part = self.curvature(self.params, examples, weights, vector)
+            part = in_float32(self.curvature)(self.params, examples, weights, vector)
             return jax.tree.map(jnp.add, total, part), None
 
         zeros = jax.tree.map(jnp.zeros_like, vector)
@@ -154,7 +155,7 @@ class System(NamedTuple):
     def block_product(self, number: jax.Array, vector: Any) -> Any:
         """C v estimated from one block."""
         block, weights = jax.tree.map(lambda leaf: leaf[number], (self.blocks, self.weights))
-        return self.curvature(self.params, block, weights / jnp.sum(weights), vector)
+        return in_float32(self.curvature)(self.params, block, weights / jnp.sum(weights), vector)
 
     def damped_product(self, vector: Any) -> Any:
         """(C + damping) v over all training examples."""

@@ -15,6 +15,7 @@ a block one after another and multiply them with all directions at once.  Three 
     auto       forward up to `FORWARD_UP_TO` queries, else gradient
 
 A loss with a `jax.custom_vjp` has no forward mode, and always uses the gradient engine.
+Half precision is evaluated in float32, see `precision`.
 
 A positive score means: training on n moves parameters so that what v_q is the gradient of falls.
 """
@@ -27,12 +28,14 @@ from typing import Any, Literal
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 
-from ..jax_tools import varying
+from ..jax_tools import trees, varying
 from ..jax_tools.accelerators import precise
 from .blocks import Blocks, count, describe, is_traced, take
 from .derivatives import has_custom_vjp
 from .parameters import check_params
+from .precision import in_float32
 
 Loss = Callable[[Any, Any], jax.Array]  # (params, one example) -> scalar
 Engine = Literal["auto", "forward", "gradient"]
@@ -127,7 +130,7 @@ def fit_blocks(blocks: Blocks, params: Any, *, at_least: int = 1) -> Blocks:
 
     Blocks of ``at_least`` examples may take more, unless smaller ones were asked for.
     """
-    gradient_bytes = sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(params))
+    gradient_bytes = sum(x.size * trees.wide_dtype(x).itemsize for x in jax.tree.leaves(params))
     return dataclasses.replace(
         blocks, size=min(blocks.size, max(at_least, GRADIENT_BYTES // gradient_bytes))
     )
@@ -165,10 +168,17 @@ def _first_example(examples: Any) -> Any:
 
 @functools.partial(jax.jit, static_argnums=0)
 def _forward(loss: Loss, block: Any, params: Any, vectors: Any) -> jax.Array:
+    return in_float32(functools.partial(_push, loss))(block, params, vectors)
+
+
+def _push(loss: Loss, block: Any, params: Any, vectors: Any) -> jax.Array:
+    """The derivatives [B, Q] of a block's losses along the directions."""
+
     def losses(params):
         return jax.vmap(loss, (None, 0))(params, block)
 
-    params, vectors = varying.alike(params, vectors)
+    # A tangent must be traced in the dtype of its parameter; `in_float32` drops this cast again.
+    params, vectors = varying.alike(params, optax.tree.cast_like(vectors, params))
     if count(vectors) == 1:  # nothing of the forward pass is kept
         direction = jax.tree.map(lambda leaf: leaf[0], vectors)
         return jax.jvp(losses, (params,), (direction,))[1][:, None]
@@ -183,7 +193,7 @@ def _gradient(loss: Loss, block: Any, params: Any, vectors: Any) -> jax.Array:
 
 def _block_gradients(loss: Loss, block: Any, params: Any) -> Any:
     params = _own_params(loss, params, block)
-    return jax.vmap(jax.grad(loss), (None, 0))(params, block)
+    return jax.vmap(in_float32(jax.grad(loss)), (None, 0))(params, block)
 
 
 def _own_params(loss: Loss, params: Any, examples: Any) -> Any:
@@ -204,12 +214,30 @@ def sum_products(left: Any, right: Any) -> jax.Array:
 def _gradients(loss: Loss, params: Any, examples: Any) -> Any:
     params = _own_params(loss, params, examples)
     # One after another: vectorized, embeddings alone would take their size for each query twice.
-    return jax.lax.map(lambda example: jax.grad(loss)(params, example), examples, batch_size=8)
+    gradient = functools.partial(in_float32(jax.grad(loss)), params)
+    return jax.lax.map(gradient, examples, batch_size=8)
 
 
 @functools.partial(jax.jit, static_argnums=0)
 def _norms(loss: Loss, block: Any, params: Any) -> jax.Array:
     """The Euclidean norm [B] of each example's gradient, over all parameters."""
-    gradients = _block_gradients(loss, block, params)
-    squares = jax.tree.map(lambda x: jnp.sum(jnp.square(x.reshape(len(x), -1)), 1), gradients)
-    return jnp.sqrt(functools.reduce(jnp.add, jax.tree.leaves(squares)))
+    return normalize(_block_gradients(loss, block, params))[1]
+
+
+@jax.jit
+def normalize(vectors: Any) -> tuple[Any, jax.Array]:
+    """Splits a stack of trees [B, ...] into unit vectors and their norms [B]; zeros stay zeros."""
+
+    def normalize_one(vector):
+        # The squares of a confident example's gradient underflow even in float32.
+        peaks = [jnp.max(jnp.abs(x), initial=0) for x in jax.tree.leaves(vector)]
+        peak = functools.reduce(jnp.maximum, peaks)
+        scaled = _divide(vector, peak)
+        length = optax.tree.norm(scaled)
+        return _divide(scaled, length), peak * length
+
+    return jax.vmap(normalize_one)(vectors)
+
+
+def _divide(vector: Any, divisor: jax.Array) -> Any:
+    return jax.tree.map(lambda x: (x / jnp.where(divisor > 0, divisor, 1)).astype(x.dtype), vector)

@@ -17,7 +17,14 @@ import jax.numpy as jnp
 import numpy as np
 
 from .blocks import Blocks, is_traced
-from .directional import Engine, Loss, directional_scores, example_gradients, gradient_norms
+from .directional import (
+    Engine,
+    Loss,
+    directional_scores,
+    example_gradients,
+    gradient_norms,
+    normalize,
+)
 
 
 def gradient_dot(
@@ -103,17 +110,13 @@ def gradient_cosine(
         >>> attribution.gradient_cosine(loss, jnp.zeros(2), train, queries).round(2)
         array([[0.6, 0.8]], dtype=float32)
     """
-    query_loss = query_loss or loss
-    dots = gradient_dot(
-        loss, params, train, queries, query_loss=query_loss, engine=engine, blocks=blocks
-    )
+    units, _ = normalize(example_gradients(query_loss or loss, params, queries))
+    dots = directional_scores(loss, params, units, train, engine=engine, blocks=blocks)
     # A journal holds one computation, and that was the one above.
     plain = None if blocks is None else Blocks(blocks.size, blocks.devices)
-    query_norms = gradient_norms(query_loss, params, queries, blocks=plain)
-    train_norms = gradient_norms(loss, params, train, blocks=plain)
-    lengths = query_norms[:, None] * train_norms[None]
+    norms = gradient_norms(loss, params, train, blocks=plain)[None]
     where: Any = jnp.where if is_traced(dots) else np.where
-    return dots / where(lengths > 0, lengths, np.inf).astype(dots.dtype)
+    return dots / where(norms > 0, norms, np.inf).astype(dots.dtype)
 
 
 def self_influence(

@@ -21,7 +21,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ..jax_tools import varying
+from ..jax_tools import trees, varying
 from . import blocks as block_layout
 from .blocks import Blocks, is_traced
 from .curvature import Curvature, Hessian, System
@@ -32,9 +32,10 @@ from .directional import (
     check_vectors,
     directional_scores,
     example_gradients,
+    normalize,
 )
 from .kronecker import EKFAC
-from .parameters import check_params, widen
+from .parameters import check_params
 from .solvers import CG, Arnoldi, LiSSA, Solver
 from .spectrum import choose_damping
 
@@ -75,7 +76,7 @@ def influence_function(
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one training example, pure.
-        params: pytree of arrays, near a minimum of the mean loss; half precision is widened.
+        params: pytree of arrays, near a minimum of the mean loss.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
         method: the solver that inverts C: `CG`, `LiSSA`, `Arnoldi` or `EKFAC`, or its name in lower
@@ -108,7 +109,7 @@ def influence_function(
         0
     """
     check_params(params)
-    params = widen(params)
+    params = trees.widen(params)  # for the solver's vectors
     vectors = example_gradients(query_loss or loss, params, queries)
     solved = inverse_products(
         curvature or Hessian(loss),
@@ -195,7 +196,11 @@ def _key(key: jax.Array | None, number: int) -> jax.Array:
 @functools.partial(jax.jit, static_argnums=(0, 1))
 def _solve(curvature, solver, system, vectors, key):
     system, vectors = varying.alike(system, vectors)  # once, and not in each of the solver's loops
-    return solver(System(curvature, *system), vectors, key)
+    # Solvers square their vectors, and the gradient of a confident query is tiny.
+    units, norms = normalize(vectors)
+    solutions, residuals = solver(System(curvature, *system), units, key)
+    solutions = jax.tree.map(lambda x: jax.vmap(jnp.multiply)(norms.astype(x.dtype), x), solutions)
+    return solutions, residuals
 
 
 @functools.partial(jax.jit, static_argnums=0)

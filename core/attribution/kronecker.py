@@ -34,13 +34,13 @@ from jax.flatten_util import ravel_pytree
 
 from ..jax_tools import varying
 from ..jax_tools.accelerators import precise
-from ..jax_tools.trees import join, named_leaves
+from ..jax_tools.trees import join, named_leaves, widen
 from . import tapping
 from .blocks import Blocks
 from .curvature import Curvature, Fisher, GaussNewton, Hessian, System
 from .directional import Loss, fit_blocks
 from .linear_layers import Layer
-from .parameters import widen
+from .precision import in_float32
 from .tapping import Tapped, Taps
 
 Bases = dict[str, tuple[jax.Array, jax.Array]]  # U and V of each layer
@@ -157,7 +157,7 @@ class EKFAC:
         )
 
         def measure(examples, keys, weights):
-            of_example = functools.partial(self._signals, tapped, system.params)
+            of_example = in_float32(functools.partial(self._signals, tapped, system.params))
             signals = jax.vmap(of_example)(examples, keys)
             return statistic(signals, weights)
 

@@ -6,8 +6,6 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..jax_tools import trees
-
 MODULE = (
     "hand over its parameters and put it together again in `loss`: `equinox.partition(model, "
     "equinox.is_inexact_array)` and `equinox.combine`, or `flax.nnx.split(model, flax.nnx.Param, "
@@ -36,8 +34,3 @@ def check_params(params: Any) -> None:
                 f"`params` must be floating-point arrays, got {jnp.result_type(leaf)} at {place}, "
                 "which has no gradient; leave it out of them, and let `loss` hold it."
             )
-
-
-def widen(params: Any) -> Any:
-    """Converts parameters in half precision to float32, for solvers that add many products."""
-    return trees.widen(params)

@@ -51,6 +51,9 @@ def representer_scores(
     """
     if l2 <= 0:
         raise ValueError(f"`l2` must be above 0, got {l2}; without it there is no representer.")
+    features, logit_gradients = (
+        x.astype(jnp.promote_types(x.dtype, jnp.float32)) for x in (features, logit_gradients)
+    )
     alphas = -logit_gradients / (2 * l2 * len(features))
     if is_traced(query_labels):  # which cannot index an array of NumPy
         alphas = cast(np.ndarray, jnp.asarray(alphas))

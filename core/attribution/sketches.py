@@ -27,6 +27,7 @@ from ..jax_tools import varying
 from .blocks import Blocks, describe
 from .directional import Loss, check_finite, fit_blocks
 from .parameters import check_params
+from .precision import in_float32
 
 TOGETHER = 8  # examples whose gradients may exist at once, however large
 
@@ -106,6 +107,7 @@ def nearest(queries: np.ndarray, train: np.ndarray, k: int, *, block_size: int =
     """
     if not 1 <= k <= len(train):
         raise ValueError(f"`k` must be from 1 to {len(train)} training examples, got {k}.")
+    queries = queries.astype(jnp.promote_types(queries.dtype, jnp.float32))  # if kept in float16
     best = Neighbors(
         np.full((len(queries), 0), -np.inf, queries.dtype), np.zeros((len(queries), 0), int)
     )
@@ -152,7 +154,8 @@ def _sketch(loss: Loss, size: int, block: Any, params: Any, key: jax.Array) -> j
         return loss(jax.tree.unflatten(structure, moved), example)
 
     zeros = varying.like_result(jax.vmap(shifted, (None, 0)), zeros, block)
-    return jax.vmap(lambda example: ravel_pytree(jax.grad(shifted)(zeros, example))[0])(block)
+    gradient = in_float32(jax.grad(shifted))
+    return jax.vmap(lambda example: ravel_pytree(gradient(zeros, example))[0])(block)
 
 
 def _sides(shape: tuple[int, ...]) -> tuple[int, int]:

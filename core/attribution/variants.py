@@ -14,6 +14,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ..jax_tools import trees
+
 
 def noisy_variants(params: Any, key: jax.Array, *, number: int = 4, scale: float = 1e-2) -> list:
     """Makes variants of the final parameters for `tracin_f`, by adding Gaussian noise.
@@ -35,7 +37,8 @@ def noisy_variants(params: Any, key: jax.Array, *, number: int = 4, scale: float
         )
 
     def move(x, noise):
-        return x + scale * jnp.sqrt(jnp.mean(jnp.square(x))) * noise
+        rms = jnp.sqrt(jnp.mean(jnp.square(trees.widen(x))))
+        return x + (scale * rms * noise).astype(noise.dtype)
 
     def draw(key):
         return jax.tree.map(move, params, optax.tree.random_like(key, params))
