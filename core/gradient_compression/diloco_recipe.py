@@ -13,7 +13,7 @@ import optax
 
 from ..jax_tools import trees
 from ..replicas import frozen, lean_steps, surroundings
-from . import four_bits, matrices, muon, one_bit
+from . import _float16, four_bits, matrices, muon, one_bit
 
 
 class AdamW(NamedTuple):
@@ -217,11 +217,12 @@ def inner_optimizer(
         )
     else:
         direction = optax.chain(adam(1.0), _scale_by_kind(recipe, matrix_axes))
-    return optax.chain(
+    optimizer = optax.chain(
         direction,
         optax.add_decayed_weights(adamw.weight_decay, adamw.mask),
         optax.scale_by_learning_rate(adamw.learning_rate),
     )
+    return _float16.narrowed(_float16.widened(optimizer))
 
 
 def _local_decay(

@@ -120,8 +120,9 @@ def error_feedback(
             devices of one replica. Each device compresses its own shard. Inferred by default.
 
     Returns:
-        A transform of local gradients that keeps their dtype. Its ``update`` accepts
-        ``compress=False``, which sends uncompressed gradients whatever `warmup_steps` is.
+        A transform of local gradients that keeps their dtype; what float16 cannot hold stays in
+        the residual. Its ``update`` accepts ``compress=False``, which sends uncompressed gradients
+        whatever `warmup_steps` is.
 
     Example:
         >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
@@ -175,7 +176,6 @@ def error_feedback(
         lacks_residual = jax.tree.map(is_masked, state.residual, is_leaf=is_masked)
         rates = resolve_rates(updates, rate, lacks_residual if dense is None else dense)
         gradients, gradient_rates = compressed(leaves, rates)
-        gradients = [g.astype(trees.wide_dtype(g)) for g in gradients]
         # Unbatched under `vmap`, so that a `cond` on the step runs only one of its branches.
         step = collectives.share_step(state.step, axis)
         # How each array is sharded within a replica; `across_nodes` passes `known_specs`.
@@ -250,10 +250,14 @@ def _average_with_feedback(
         if is_stateless:  # Then each device can compress its own shards.
             reduce = _sharded_arrays.shard_by_shard(reduce, specs)
         beta_t: Any = beta(step) if callable(beta) else beta
-        return compress_with_feedback(
-            lambda u: reduce(u, rates, memory, step, axis), gradients, residuals, beta_t
-        )
 
+        def reduce_in_range(arrays):
+            return _defer_overflow(reduce(arrays, rates, memory, step, axis), dtypes)
+
+        return compress_with_feedback(reduce_in_range, gradients, residuals, beta_t)
+
+    dtypes = [gradient.dtype for gradient in gradients]
+    gradients = [gradient.astype(trees.wide_dtype(gradient)) for gradient in gradients]
     arguments = gradients, jax.tree.leaves(state.residual), state.memory
     if not compress or not gradients:
         return dense_step(*arguments)
@@ -261,6 +265,21 @@ def _average_with_feedback(
     if isinstance(warmup_steps, int) and warmup_steps == 0:
         return compressed_step(*arguments)
     return jax.lax.cond(step < warmup_steps, warmup_step, compressed_step, *arguments)
+
+
+def _defer_overflow(reduced: Reduced, dtypes: list[Any]) -> Reduced:
+    """Leaves in the residual what a mean has beyond the range of its float16 gradient.
+
+    A mean is the sum of many steps' gradients, so it may overflow though none of them does.
+    """
+    means, rests, memory = reduced
+    means, rests, limit = list(means), list(rests), float(jnp.finfo(jnp.float16).max)
+    for index, dtype in enumerate(dtypes):
+        if dtype == jnp.float16:
+            in_range = jnp.clip(means[index], -limit, limit)
+            rests[index] += means[index] - in_range  # on every replica, and so in their mean
+            means[index] = in_range
+    return Reduced(means, rests, memory)
 
 
 def _check_compressor_state(compressor: Compressor, state: ErrorFeedbackState) -> None:

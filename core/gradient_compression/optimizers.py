@@ -29,7 +29,7 @@ import optax
 
 from ..jax_tools import annotations, trees
 from ..replicas import frozen, stacks
-from . import subspaces
+from . import _float16, subspaces
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
 from .sparsification import clt_k
 
@@ -129,7 +129,7 @@ def sparse_adamw(
     is_dense = _make_dense_mask_fn(rate, dense, axis_name)
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
     without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
-    return optax.chain(
+    return _chain(
         _compressed_mean(compressor, rate, is_dense, axis_name, specs),
         _partition(is_dense, adam, without_momentum),
         optax.add_decayed_weights(weight_decay, mask),
@@ -218,7 +218,7 @@ def low_rank_adamw(
 
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
     without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
-    return optax.chain(
+    return _chain(
         # This returns orthonormal directions for matrices, and mean gradients for other arrays.
         _compressed_mean(subspaces.orthonormal_directions(), rate, is_dense, axis_name, None),
         _partition(gets_adam, adam, without_momentum),
@@ -294,7 +294,14 @@ def sparse_sgd(
         # Compressed arrays use no momentum. Scaling by 1 / (1 - momentum), the sum of the geometric
         # series, keeps the effective learning rate of SGD with momentum.
         transforms.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
-    return optax.chain(*transforms, optax.scale_by_learning_rate(learning_rate))
+    return _chain(*transforms, optax.scale_by_learning_rate(learning_rate))
+
+
+def _chain(
+    mean: optax.GradientTransformation, *others: optax.GradientTransformation
+) -> optax.GradientTransformationExtraArgs:
+    """Like ``optax.chain``, but what follows the `mean` computes in float32 in place of float16."""
+    return _float16.narrowed(optax.chain(mean, *map(_float16.widened, others)))
 
 
 def _make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
