@@ -19,7 +19,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.scipy.linalg import solve
 
-from ..jax_tools import varying
+from ..jax_tools import trees, varying
 from ..jax_tools.accelerators import precise
 from .quantizer import Quantizer, positive
 from .tensor import Quantized, dequantize
@@ -57,7 +57,7 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
 def _round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> Quantized:
     nearest = quantizer.codes(quantizer.init(weight), weight)
     scales = dequantize(nearest.replace(jnp.ones_like(weight)))
-    hessian = _hessian(inputs)
+    hessian = _hessian(trees.widen(inputs))
     order = jnp.argsort(jnp.diag(hessian))
     bounds = -quantizer.levels, quantizer.levels
     codes, _ = round_rows(
@@ -153,6 +153,7 @@ def round_layer(
 def _round_layer(
     quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
 ) -> tuple[Quantized, jax.Array]:
+    inputs, outputs = trees.widen((inputs, outputs))
     centered = inputs - inputs.mean(0, keepdims=True)
     residual = outputs - outputs.mean(0, keepdims=True) - centered @ weight
     # A ridge regression toward the trained weight, on the inputs that the layer really gets.

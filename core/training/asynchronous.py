@@ -33,6 +33,7 @@ from ..asynchrony.journal import Update
 from ..asynchrony.runtime import Runtime
 from ..gossip import gossip
 from ..guards.texts import show
+from ..jax_tools import trees
 from .step import Loss, gradient_in_parts
 
 _NEVER = np.iinfo(np.int32).max
@@ -94,7 +95,7 @@ def gradient_of(
     def gradient(params, batch, key):
         weights = params[0] if has_statistics else params
         (value, details), gradients = value_and_gradient(weights, batch, key)
-        grad_norm = optax.tree.norm(gradients)
+        grad_norm = optax.tree.norm(trees.widen(gradients))
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
         if has_statistics:
             details, statistics = details

@@ -80,12 +80,21 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
 
         parts = (jax.tree.map(split_into_microbatches, batch), jax.random.split(key, num_parts))
         shapes = jax.eval_shape(gradient, params, *jax.tree.map(lambda x: x[0], parts))
-        zeros = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), shapes)
+        zeros = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, _sum_dtype(leaf)), shapes)
         # Unlike `jax.lax.scan`, it lets the zeros become per-device sums under `shard_map`.
         total, _ = varying.scan(add, zeros, parts)
-        return jax.tree.map(lambda x: x / num_parts, total)
+        return jax.tree.map(average, total, shapes)
+
+    def average(total, like):
+        mean = total / num_parts
+        return mean if total.dtype == like.dtype else mean.astype(like.dtype)
 
     return accumulate
+
+
+def _sum_dtype(x: jax.ShapeDtypeStruct) -> jnp.dtype:
+    """Returns the dtype in which microbatches are summed: float32 for half precision."""
+    return trees.wide_dtype(x) if jnp.issubdtype(x.dtype, jnp.floating) else x.dtype
 
 
 class TrainState(NamedTuple):
@@ -257,7 +266,7 @@ def train_step(
             statistics = optax.tree.update_moment(
                 batch_statistics, statistics, statistics_decay, order=1
             )
-        grad_norm = optax.tree.norm(gradients)
+        grad_norm = optax.tree.norm(trees.widen(gradients))
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
         if global_axis is not None:  # A step counts as finite only if it is so on all replicas.
             finite = jax.lax.pmin(finite.astype(jnp.int32), global_axis) == 1

@@ -83,7 +83,8 @@ def _cumulative_sum(
     """ONNX's CumSum: [1, 2, 3] gives [1, 3, 6]; [0, 1, 3] if exclusive; [6, 5, 3] in reverse."""
     x = xp.moveaxis(x, axis.item(), 0)
     x = x[::-1] if reverse else x
-    sums = xp.cumsum(x, 0, x.dtype)
+    wide = widen(x)
+    sums = xp.cumsum(wide, 0, wide.dtype).astype(x.dtype)
     if exclusive:
         sums = xp.concatenate([xp.zeros_like(sums[:1]), sums[:-1]])
     return xp.moveaxis(sums[::-1] if reverse else sums, 0, axis.item())

@@ -8,6 +8,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...jax_tools import trees
 from ._texts import MASK
 
 SPAN_OUTPUTS = "start_logits", "end_logits"
@@ -66,7 +67,8 @@ class Head:
             x = jnp.concatenate([_pool(x, is_token, how) for how in self.pooling], -1)
         if not self.normalizes:
             return x
-        return x / jnp.maximum(jnp.linalg.norm(x, axis=-1, keepdims=True), 1e-12)  # as PyTorch's
+        norms = jnp.linalg.norm(trees.widen(x), axis=-1, keepdims=True)
+        return (x / jnp.maximum(norms, 1e-12)).astype(x.dtype)  # as PyTorch's
 
 
 def _pool(states: jax.Array, is_token: jax.Array, how: str) -> jax.Array:

@@ -70,3 +70,15 @@ def test_a_sample_that_is_not_finite_is_refused():
     with pytest.raises(ValueError, match="`inputs` must be finite"):
         gptq.round_matrix(*arguments)
     assert np.isnan(jax.jit(gptq.round_matrix, static_argnums=0)(*arguments).scale).all()
+
+
+@pytest.mark.slow
+def test_float16_inputs_give_the_codes_of_float32():
+    generator = np.random.default_rng(0)
+    weight = np.float32(generator.normal(size=(8, 4)))
+    inputs = np.float16(100 * generator.normal(size=(64, 8)))  # Their squares sum to 640,000.
+    found, expected = (
+        dequantize(gptq.round_matrix(max_abs(4, CHANNEL), weight, x))
+        for x in (inputs, np.float32(inputs))
+    )
+    np.testing.assert_array_equal(found, expected)

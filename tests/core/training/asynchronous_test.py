@@ -157,3 +157,11 @@ def test_the_schedule_follows_the_progress_of_all():
         updates, _ = rule.update({"x": jnp.float16(2.0)}, (), progress=jnp.int32(progress))
         assert updates["x"].dtype == jnp.float16
         np.testing.assert_allclose(updates["x"], 2.0 * rate, rtol=1e-3)
+
+
+@pytest.mark.slow
+def test_a_float16_gradient_whose_square_overflows_is_good(key):
+    gradient = gradient_of(lambda weight, batch, key: (batch * weight, {}))
+    found = jax.jit(gradient)(np.float16(1), np.float16(300), key)
+    assert all(np.isfinite(x) for x in jax.tree.leaves(found))
+    assert 300 in jax.tree.leaves(found)

@@ -392,3 +392,16 @@ def test_learners_stay_equal_after_an_overflow_if_none_undoes_its_step_alone(agr
         carry = many(*carry, each)
     assert np.any(carry[0])
     assert np.all(carry[0] == carry[0][:1])
+
+
+@pytest.mark.slow
+def test_float16_gradients_are_summed_and_squared_in_float32(key):
+    def linear(weights, batch, key):
+        return jnp.mean(batch * weights.astype(jnp.float32)), {}
+
+    optimizer = optax.sgd(2**-14)
+    state = init_state(jnp.zeros((), jnp.float16), optimizer, key)
+    step = jax.jit(train_step(linear, optimizer, num_parts=4))
+    state, report = step(state, jnp.full(4, 2.0**15))
+    assert report["grad_norm"] == 2**15
+    np.testing.assert_array_equal(state.params, np.float16(-2), strict=True)
