@@ -12,6 +12,7 @@ References:
 """
 
 import functools
+import math
 
 import jax
 import jax.numpy as jnp
@@ -49,7 +50,8 @@ def banded_transducer_loss(
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         centers: ``[batch, T]``, roughly the number of labels emitted up to each frame, as from
             `ctc_centers` once the CTC loss has learned to align.
-        width: prefixes per frame, at least 2.
+        width: prefixes per frame. The band is widened for a text that does not fit in it, one of
+            more than ``width - 1`` labels per frame.
         blank_id: index of the blank; -1 is the last symbol of the vocabulary.
 
     Returns:
@@ -63,20 +65,51 @@ def banded_transducer_loss(
         >>> round(float(loss[0]), 2)  # 2 alignments of 3 symbols each: -log(2 / 27)
         2.6
     """
-    width = min(width, predicted.shape[1])
-    starts = band_starts(centers, encoded_paddings, label_paddings, width)
+    max_frames, max_labels = encoded.shape[1], predicted.shape[1] - 1
+    width = min(max(width, 1 + math.ceil(max_labels / max(max_frames, 1))), 1 + max_labels)
     encoded, predicted = zero_padding(encoded, predicted, encoded_paddings, label_paddings)
+    encoded, centers, paddings, ends_frame = _repeat_frames(
+        encoded, centers, encoded_paddings, label_paddings, width
+    )
+    starts = band_starts(centers, paddings, label_paddings, width)
     # A prefix lies in the bands of many frames, whose gradients must not sum in half precision.
     wide = predicted.astype(jnp.promote_types(predicted.dtype, jnp.float32))
     logits = joiner(encoded[:, :, None], _windows(wide, starts, width).astype(predicted.dtype))
-    losses = _band_loss(logits, starts, encoded_paddings, labels, label_paddings, blank_id)
+    losses = _band_loss(logits, starts, ends_frame, paddings, labels, label_paddings, blank_id)
     return check_labels(losses, encoded_paddings, labels, label_paddings, logits.shape[-1])
+
+
+@on_automatic_axes
+def _repeat_frames(
+    encoded: jax.Array,
+    centers: jax.Array,
+    paddings: jax.Array,
+    label_paddings: jax.Array,
+    width: int,
+) -> tuple[jax.Array, ...]:
+    """Gives frames several bands, in place of padding, where one each cannot hold all labels.
+
+    Lengths are traced, so they cannot choose `width`. A band holds ``width - 1`` labels: with 2
+    frames, 9 labels and a width of 4, the three bands are those of frames 0, 0 and 1.
+
+    Returns:
+        `encoded`, `centers` and `paddings` for each band, and whether it is its frame's last.
+    """
+    num_frames, num_labels = _count(paddings), _count(label_paddings)
+    num_bands = jnp.maximum(num_frames, -(-num_labels // max(width - 1, 1)))
+    num_repeats = jnp.where(num_frames > 0, num_bands - num_frames, 0)
+    bands = jnp.arange(paddings.shape[1] + 1)[None]
+    frames = bands + (-bands * num_repeats) // jnp.maximum(num_bands, 1)  # spread evenly
+    take = jax.vmap(lambda x, indices: x[indices])
+    repeated = (take(jnp.asarray(x), frames[:, :-1]) for x in (encoded, centers, paddings))
+    return *repeated, frames[:, 1:] > frames[:, :-1]
 
 
 @on_automatic_axes
 def _band_loss(
     logits: jax.Array,
     starts: jax.Array,
+    ends_frame: jax.Array,
     encoded_paddings: jax.Array,
     labels: jax.Array,
     label_paddings: jax.Array,
@@ -91,7 +124,12 @@ def _band_loss(
     # After its last frame an alignment has emitted all labels.
     is_last = jnp.pad(encoded_paddings[:, 1:], ((0, 0), (0, 1)), constant_values=1) > 0
     next_starts = jnp.where(is_last, _count(label_paddings), jnp.roll(starts, -1, axis=1))
-    return -_log_likelihood(arcs, next_starts - starts, encoded_paddings)
+    shifts = next_starts - starts
+    # Between two bands of one frame there is no blank. An alignment passes at the start of the
+    # second, and only there, or it would be counted once for each node that they share.
+    passing = jnp.where(jnp.arange(width)[None, None] == shifts[:, :, None], 0, FLOOR)
+    arcs = arcs._replace(blank=jnp.where(ends_frame[:, :, None], arcs.blank, passing))
+    return -_log_likelihood(arcs, shifts, encoded_paddings)
 
 
 def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.Array:

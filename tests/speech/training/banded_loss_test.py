@@ -98,13 +98,42 @@ def test_centers_leave_padding_alone_and_spread_a_text_that_is_too_long():
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(("frames", "least", "most"), [(0, 0, 0), (2, 1e4, 1e7)])
-def test_without_an_alignment_loss_and_gradient_are_finite(frames, least, most):
-    rest = paddings([frames] * 2, 6), *REST[1:]
+def test_without_frames_the_loss_is_zero_and_its_gradient_finite():
+    rest = paddings([0, 0], 6), *REST[1:]
 
     def loss(vectors):
         return banded_transducer_loss(jnp.add, *vectors, *rest, centers=CENTERS, width=2).mean()
 
     value, gradient = jax.jit(jax.value_and_grad(loss))(VECTORS)
-    assert least <= value <= most
+    assert value == 0
     assert np.isfinite(gradient).all()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("max_frames", "width"), [(12, 3), (4, 5), (4, 1)])
+def test_a_text_too_long_for_its_band_costs_what_its_alignments_do(max_frames, width):
+    frames, labels = [4, 1, 1, 3, 4], [18, 18, 7, 17, 2]
+    texts = np.random.default_rng(0).integers(1, 8, (5, 18))
+    rest = paddings(frames, max_frames), texts, paddings(labels, 18)
+
+    def banded(*vectors):
+        centers = ctc_centers(vectors[0], *rest)
+        return banded_transducer_loss(jnp.add, *vectors, *rest, centers=centers, width=width)
+
+    def whole(*vectors):
+        return joint_transducer_loss(jnp.add, *vectors, *rest)
+
+    def evaluate(loss, *vectors):
+        losses, pull_back = jax.vjp(loss, *vectors)
+        return losses, pull_back(jnp.ones(5))
+
+    vectors = draw(5, max_frames, 8), draw(5, 19, 8, seed=1)
+    (found, gradients), (expected, expected_gradients) = (
+        jax.jit(evaluate, static_argnums=0)(loss, *vectors) for loss in (banded, whole)
+    )
+    assert np.all(found > expected - 1e-4)  # No alignment counts twice.
+    assert np.all(found < 1.5 * expected)
+    # One frame has one alignment. Its sum of 19 terms is rounded in another order.
+    np.testing.assert_allclose(found[1:3], expected[1:3], rtol=1e-5)
+    for ours, theirs in zip(gradients, expected_gradients, strict=True):
+        np.testing.assert_allclose(ours[1:3], theirs[1:3], atol=1e-4)
