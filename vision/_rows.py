@@ -46,5 +46,5 @@ def generate(
 
 
 def decode(content: bytes, num_channels: int, rules: ImageRules = CURRENT_RULES) -> np.ndarray:
-    """Decodes an image to uint8 ``[height, width, num_channels]``; ValueError if it is corrupt."""
+    """Decodes an image to ``[height, width, num_channels]``; ValueError if it is corrupt."""
     return images.to_pixels(images.decode(content, rules), num_channels)

@@ -2,11 +2,14 @@
 
 Functions are pure; random ones take a NumPy generator.  Small images, those not larger than the
 network's, are shifted by a few pixels; larger ones may get a random crop, see `cropping`.
+Images are uint8, or float32 if they had 16 bits, see `scales`.
 
 References:
     K. He et al., "Deep Residual Learning for Image Recognition", 2015, arXiv:1512.03385 (shifts).
     H. Zhang et al., "mixup: Beyond Empirical Risk Minimization", 2017, arXiv:1710.09412.
 """
+
+from collections.abc import Callable
 
 import numpy as np
 from PIL import Image, ImageOps
@@ -74,22 +77,28 @@ def fill(image: np.ndarray, size: int, *, whole: bool = False) -> np.ndarray:
     A pretrained network knows objects of a certain size, in color. With `whole`, all of the image
     is scaled to the square.
     """
-    picture = Image.fromarray(image[..., 0] if image.shape[-1] == 1 else image)
     scale = Image.Image.resize if whole else ImageOps.fit
-    square = scale(picture, (size, size), Image.Resampling.BICUBIC)
-    return np.asarray(square.convert("RGB"))
+    square = apply_pillow(lambda x: scale(x, (size, size), Image.Resampling.BICUBIC), image)
+    return square if square.shape[-1] == 3 else square.repeat(3, axis=-1)
 
 
 def stretch(image: np.ndarray, height: int, width: int) -> np.ndarray:
     """Resized with antialiasing."""
-    pixels = image[..., 0] if image.shape[-1] == 1 else image
-    resized = Image.fromarray(pixels).resize((width, height), Image.Resampling.BILINEAR)
-    return np.asarray(resized).reshape(height, width, image.shape[-1])
+    return apply_pillow(lambda x: x.resize((width, height), Image.Resampling.BILINEAR), image)
+
+
+def apply_pillow(function: Callable[[Image.Image], Image.Image], image: np.ndarray) -> np.ndarray:
+    """Applies a function of Pillow's images to ``[height, width, channels]``."""
+    if image.dtype == np.uint8 and image.shape[-1] > 1:
+        return np.asarray(function(Image.fromarray(image)))
+    # Pillow's images of floats have one channel.
+    return np.dstack([function(Image.fromarray(plane)) for plane in np.moveaxis(image, -1, 0)])
 
 
 def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...]) -> np.ndarray:
-    """Standardizes uint8 ``[..., channels]`` to float32; `mean`, `std` are of pixels in [0, 1]."""
-    factor = np.float32(1 / 255) / np.asarray(std, np.float32)
+    """Standardizes ``[..., channels]`` to float32; `mean` and `std` are of pixels in [0, 1]."""
+    white = 2**16 - 1 if images.dtype == np.uint16 else 255
+    factor = np.float32(1 / white) / np.asarray(std, np.float32)
     offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
     # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.
     row = (*images.shape[-2:-1], 1)

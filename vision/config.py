@@ -76,7 +76,8 @@ class DataConfig:
     """Version of the image loading rules. A run and its model keep the version they started
     with."""
     pixel_bits: tyro.conf.Suppress[int | None] = None
-    """Number of bits that the 16-bit image files use. A new run measures and records it."""
+    """Number of bits by which 16-bit image files are reduced to 8, as in runs of release 0.12.0 and
+    earlier. None keeps their depth."""
     location: tyro.conf.Suppress[str | None] = None
     """Absolute path of the image folder. A new run records this field and the next three."""
     held_out: tyro.conf.Suppress[tuple[str, ...] | None] = None

@@ -27,6 +27,7 @@ from scipy import sparse
 from scipy.sparse import csgraph
 
 from ..core.files import images
+from ..core.files.deep_pixels import WHITE
 from . import augmentation, shared_details
 
 Embed = Callable[[np.ndarray], np.ndarray]  # uint8 [images, size, size, 3] -> [images, channels]
@@ -159,9 +160,13 @@ def word_warning(number: int, total: int, example: str | Path) -> str:
 
 
 def _read(file: Path) -> Image.Image:
-    """Decodes an image by the bits that it uses itself, since copies may differ in brightness."""
-    content = file.read_bytes()
-    return images.decode(content, least_side=2 * _EMBEDDED, pixel_bits=images.count_bits(content))
+    """Decodes an image; 16 bits are scaled by its own brightness, in which copies may differ."""
+    image = images.decode(file.read_bytes(), least_side=2 * _EMBEDDED)
+    if isinstance(image, Image.Image):
+        return image
+    # A percentile ignores hot pixels, and the factor leaves room for highlights.
+    white = np.clip(2 * np.percentile(image, 99), 255, WHITE)
+    return Image.fromarray(np.minimum(image * np.float32(255 / white), 255).astype(np.uint8))
 
 
 def _make_verifier(files: Sequence[Path]) -> Callable[[int, int], bool]:

@@ -14,6 +14,7 @@ from PIL import Image
 
 from ..core.files import jpeg_parts
 from ..core.files.jpeg_parts import Jpeg
+from . import augmentation
 
 try:
     import cykooz_resizer as simd  # pyright: ignore[reportMissingImports]
@@ -53,17 +54,17 @@ def choose_box(height: int, width: int, draws: Sequence[float]) -> Box:
 
 
 def crop(image: Picture, box: Box, size: int) -> np.ndarray:
-    """Returns a box of an image, resized with antialiasing to uint8 ``[size, size, channels]``.
+    """Returns a box of an image, resized with antialiasing to ``[size, size, channels]``.
 
     Args:
-        image: uint8 ``[height, width, channels]``, an RGB image of Pillow, or a JPEG file.
+        image: ``[height, width, channels]``, an RGB image of Pillow, or a JPEG file.
         box: the part of the image.
         size: sides of the result.
     """
+    if isinstance(image, np.ndarray):
+        return augmentation.apply_pillow(lambda picture: _resize(picture, box, size), image)
     if isinstance(image, Jpeg):
         image, box = _decode(image, box, size)
-    elif isinstance(image, np.ndarray):
-        image = Image.fromarray(image[..., 0] if image.shape[-1] == 1 else image)
     return np.asarray(_resize(image, box, size)).reshape(size, size, -1)
 
 

@@ -5,13 +5,12 @@
     any other name of tensorflow-datasets               if it is prepared, see `prepared_sets`
     any path       folders of images, one for each class, see `folders`
 
-Images are kept as bytes ``[height, width, channels]`` and read by random access; `loader` makes
+Images are uint8 or uint16 ``[height, width, channels]``, read by random access; `loader` makes
 batches of them.
 
 A *prepared* set is one that tensorflow-datasets has written to disk. `rules` (`ImageRules`) is the
 version of the code that lists, splits and decodes images; a training run stores its version, so
-that later releases give it the same pixels and the same split. `pixel_bits` is how many bits a
-folder's 16-bit files use, by which they are scaled to 8 bits. A *row* is one image file of a
+that later releases give it the same pixels and the same split. A *row* is one image file of a
 folder, with its split and class.
 """
 
@@ -26,9 +25,11 @@ import numpy as np
 
 from ..core.files import images
 from ..core.files.data_folder import default_data_dir
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
+from ..core.files.image_rules import CURRENT_RULES, ImageRules, keeps_depth
+from ..core.guards import user_warnings
 from . import folders, prepared_sets, records
 from .config import DataConfig
+from .scales import FASHION_SCALE, GRAY_SCALE, IMAGENET_SCALE, Scale
 
 BUNDLED = pathlib.Path(__file__).parent / "bundled" / "fashion.npz"
 ATTRIBUTION = (
@@ -49,17 +50,6 @@ FASHION_CLASSES = (
 )
 
 
-@dataclass(frozen=True)
-class Scale:
-    """Mean and standard deviation of pixels in [0, 1], by channel."""
-
-    mean: tuple[float, ...]
-    std: tuple[float, ...]
-
-
-FASHION_SCALE = Scale((0.2860,), (0.3530,))  # of all 60,000 training images
-IMAGENET_SCALE = Scale((0.485, 0.456, 0.406), (0.229, 0.224, 0.225))
-GRAY_SCALE = Scale((0.449,), (0.226,))  # the means of ImageNet's three
 # Name, its test split, and the scale of its pixels, as commonly used.
 NAMED = {
     "cifar10": ("test", Scale((0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616))),
@@ -87,7 +77,8 @@ class Images:
     """Labeled images by random access."""
 
     read: Callable[[int], np.ndarray]
-    """Gives the image of an index in ``0..len - 1``, uint8 ``[height, width, channels]``."""
+    """Gives the image of an index in ``0..len - 1``, ``[height, width, channels]``: uint8, or
+    uint16 for a file of 16 bits."""
     labels: np.ndarray  # ``[len]`` int32
     paths: Sequence[pathlib.Path] = ()  # of each image, if they are a user's files
     draw: Draw | None = None  # of held-out images that the user has not chosen
@@ -97,11 +88,6 @@ class Images:
     def __len__(self) -> int:
         """Number of images."""
         return len(self.labels)
-
-    @property
-    def pixel_bits(self) -> int:
-        """The bits by which 16-bit files are scaled; see `open_data`."""
-        return records.get_pixel_bits(self.read)
 
     def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "Images":
         """Returns the same images, decoded by this version of `rules` and these `pixel_bits`."""
@@ -127,7 +113,12 @@ class ImageData:
     def with_rules(self, rules: ImageRules, pixel_bits: int | None = None) -> "ImageData":
         """Returns the same splits, decoded by this version of `rules` and these `pixel_bits`."""
         train, test = (split.with_rules(rules, pixel_bits) for split in (self.train, self.test))
-        return replace(self, train=train, test=test)
+        scale = self.scale
+        if scale.is_measured and not keeps_depth(rules, pixel_bits):
+            scale = _get_usual_scale(self.num_channels)
+        elif not scale.is_measured and keeps_depth(rules, pixel_bits):
+            scale = records.measure_depth(train.read).scale or scale
+        return replace(self, train=train, test=test, scale=scale)
 
     def with_split_of(self, options: DataConfig) -> "ImageData":
         """Splits the data as a run did, so that its training images are not scored.
@@ -167,7 +158,8 @@ class ImageData:
             # The same images are held out. Keep the splits, which the caller may have edited, and
             # update only the record.
             return replace(self, test=replace(self.test, draw=resplit.test.draw))
-        resplit = replace(resplit, scale=self.scale)
+        if not self.scale.is_measured:  # A measured one belongs to other training images.
+            resplit = replace(resplit, scale=self.scale)
         return resplit.with_rules(options.image_rules, options.pixel_bits)
 
 
@@ -185,15 +177,20 @@ def open_data(
     A folder may hold JPEG (also ``.jfif``), JPEG 2000, PNG, TIFF, WebP, BMP, GIF, AVIF, TGA and
     Netpbm files. They are read as a viewer shows them: upright, CMYK by its color profile, and
     transparent parts on white. Only the first page of a file is read. Signed and 32-bit pixels
-    raise an error; HEIC and raw files are skipped with a warning. All 16-bit files are scaled to 8
-    bits alike, by the 8, 10, 12, 14 or 16 bits that the brightest of them uses.
+    raise an error; HEIC and raw files are skipped with a warning.
+
+    16-bit PNG and TIFF files, and gray PGM and JPEG 2000 files, keep their values, as uint16. If
+    most training images are such files, ``data.scale`` is the mean and standard deviation of up to
+    1,000 of them, clipped to the 1st and 99th percentile. Batches are standardized by it; values
+    beyond 8 deviations grow only logarithmically. To give a network the images of another folder,
+    use the scale that it was trained with: ``dataclasses.replace(other, scale=data.scale)``.
 
     The training split of a prepared dataset is "train" or "training". Its test set is the first
     labeled split among "test", "validation", "val", "valid", "dev", "testing", "eval" and
     "evaluation", in any letter case; without one, every tenth image of each class is held out. EXIF
     orientation and color profiles are ignored there. Errors are raised for float32 images, a second
-    or fourth channel that is not opaque, uint16 data that uses at most 12 bits, and damaged records
-    or labels. TFRecords with zero checksums cannot be verified.
+    or fourth channel that is not opaque, and damaged records or labels. TFRecords with zero
+    checksums cannot be verified.
 
     Args:
         name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", any set
@@ -205,8 +202,8 @@ def open_data(
             its ``config.data.image_rules``.
         held_out: for the split of a trained model, its ``config.data.held_out``. By default a
             tenth of each class is drawn from a folder without a test set.
-        pixel_bits: the bits that the 16-bit files of a folder use, from 8 to 16; by default they
-            are measured. For a trained model, give its ``config.data.pixel_bits``.
+        pixel_bits: the number of bits that 16-bit files use, from 8 to 16, to reduce them to uint8.
+            For a trained model, give its ``config.data.pixel_bits``.
 
     Raises:
         ValueError: if there is none of that name, or it is damaged, or cannot be prepared.
@@ -219,6 +216,36 @@ def open_data(
     """
     if pixel_bits not in (None, *range(8, 17)):
         raise ValueError(f"`pixel_bits` must be in [8, 16], got {pixel_bits!r}; or leave it out.")
+    data = _open(name, data_dir, on_error, rules, held_out).with_rules(rules, pixel_bits)
+    if pixel_bits is None and rules >= ImageRules.V0_12 and data.train.paths:
+        _check_depth(data, rules)
+    return data
+
+
+def _check_depth(data: ImageData, rules: ImageRules) -> None:
+    """Reports a folder's 16-bit files if only the user can know which values are white."""
+    share = records.measure_depth(data.train.read).share
+    if share and rules == ImageRules.V0_12:
+        raise ValueError(
+            f"{data.name}: has 16-bit files, for which these `rules` need `pixel_bits`; give the "
+            "model's `config.data.pixel_bits`."
+        )
+    if 0 < share < 1:
+        user_warnings.log(
+            f"{data.name}: {share:.1%} of the training images have 16 bits, and the others 8. A "
+            "value of 65,535 counts as 255, so the images of a 12-bit camera are 16 times darker; "
+            "if these are, save all images in one depth."
+        )
+
+
+def _open(
+    name: str,
+    data_dir: str | os.PathLike[str] | None,
+    on_error: Literal["raise", "skip"],
+    rules: ImageRules,
+    held_out: Sequence[str] | None,
+) -> ImageData:
+    """Opens what `open_data` does, with the scale of 8-bit images."""
     if name == "fashion":
         return fashion()
     if name in NAMED:
@@ -230,8 +257,7 @@ def open_data(
             opened = records.open_named(name, splits, data_dir or default_data_dir(), rules)
         return _gather(name, opened, scale)
     if pathlib.Path(name).is_dir():
-        data = folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
-        return data.with_rules(rules, pixel_bits)
+        return folder(name, data_dir=data_dir, on_error=on_error, rules=rules, held_out=held_out)
     if found := prepared_sets.find(name, data_dir):
         return _open_prepared(name, found, rules)
     searched = " or ".join(map(str, prepared_sets.list_data_dirs(data_dir)))
@@ -289,7 +315,8 @@ def folder(
 ) -> ImageData:
     """The user's own images, in color: ``path/train/CLASS/*`` and ``path/test/CLASS/*``.
 
-    `folders` has the other layouts. Images are verified once and kept as they are.
+    `folders` has the other layouts. Images are verified once and kept as they are. The scale is
+    that of 8-bit images, until `ImageData.with_rules` measures one.
 
     Args:
         path: the folder.
@@ -339,11 +366,15 @@ def for_scoring(
 def _open_prepared(name: str, path: pathlib.Path, rules: ImageRules) -> ImageData:
     """Opens a prepared set that is not in `NAMED`."""
     prepared = prepared_sets.read(path)
-    scale = GRAY_SCALE if prepared.num_channels == 1 else IMAGENET_SCALE
+    scale = _get_usual_scale(prepared.num_channels)
     data = _gather(name, records.open_prepared(prepared, rules), scale)
     if not records.split_depends_on_rules(prepared):
         return data
     return replace(data, test=replace(data.test, chosen_from=(path.absolute(), rules)))
+
+
+def _get_usual_scale(num_channels: int) -> Scale:
+    return GRAY_SCALE if num_channels == 1 else IMAGENET_SCALE
 
 
 def _gather(

@@ -89,7 +89,8 @@ def train(
         recorded = as_recorded(config, folder)
         folder = runner.open_run(recorded, folder, digest(data), upgrade=upgrade_config)
         pretrained.note_revision(checkpoint, folder)
-        data = replace(data, scale=checkpoint.scale)
+        if not data.scale.is_measured:
+            data = replace(data, scale=checkpoint.scale)
         start = fine_tuning.start(config, data, variables, show_progress=show_progress)
         batches = start.batches()
 
@@ -147,9 +148,10 @@ def _open_images(
         run_data.tell(run_data.describe_classes(data))
     if embed is not None:
         _check_classes(data)
-    options = replace(options, pixel_bits=options.pixel_bits or data.train.pixel_bits)
     if options.whole_images is None:
-        crops = embed is not None and framing.prefers_crops(data.train, options.size, embed)
+        read, to_photograph = data.train.read, data.scale.to_photograph
+        photographs = replace(data.train, read=lambda index: to_photograph(read(index)))
+        crops = embed is not None and framing.prefers_crops(photographs, options.size, embed)
         options = replace(options, whole_images=not crops)
         if crops:
             run_data.tell(

@@ -116,10 +116,11 @@ def _encode_all(
         for first in starts:
             # The last image fills up the batch.
             indices = np.minimum(np.arange(first, first + _IMAGES), total - 1).tolist()
-            pixels = np.stack([framing.frame(data.train.read(i), config) for i in indices])
+            images = (data.scale.before_framing(data.train.read(i)) for i in indices)
+            pixels = np.stack([framing.frame(image, config) for image in images])
             # [images, views, size, size, 3]; the second view is the mirror image.
             pixels = np.stack([pixels, pixels[:, :, ::-1]][:num_views], axis=1)
-            maps, pooled = encode(augmentation.normalize(pixels, data.scale.mean, data.scale.std))
+            maps, pooled = encode(data.scale.after_framing(pixels))
             features[first : first + _IMAGES] = pooled
             file.write(np.asarray(maps).tobytes())  # which reports a full disk, as a map would not
         file.flush()

@@ -15,7 +15,7 @@ _MAX_IMAGES = 1000  # that are compared; 300 were enough to show a difference of
 
 
 def frame(pixels: np.ndarray, config: VisionConfig) -> np.ndarray:
-    """Brings a uint8 image to the network's size, without augmentation."""
+    """Brings an image to the network's size, without augmentation."""
     size, is_whole = config.data.size, not config.data.crops
     if config.network.pretrained:
         return augmentation.fill(pixels, size, whole=is_whole)

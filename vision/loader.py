@@ -149,12 +149,16 @@ def _prepare(
             f"{num_learners}."
         )
 
-    plan, source = _Plan(len(data.train), batch_size, seed), data.train.read
+    plan, source, scale = _Plan(len(data.train), batch_size, seed), data.train.read, data.scale
+    dtype = np.float32 if scale.is_measured else np.uint8
     read_rows = row_reader.RowReader(concurrent)
 
     def augment(index: int, fetched: bytes | np.ndarray, draw: _Draw) -> np.ndarray:
         """Decodes a training image, shifts or crops it to `size`, and perhaps flips it."""
-        image = records.open_fetched(source, index, fetched, None if whole_images else size)
+        needs_pixels = whole_images or scale.is_measured
+        image = records.open_fetched(source, index, fetched, None if needs_pixels else size)
+        if isinstance(image, np.ndarray):
+            image = scale.before_framing(image)
         if whole_images:
             image = augmentation.shrink(np.asarray(image), size)
         height, width = cropping.sides(image)
@@ -178,7 +182,7 @@ def _prepare(
 
         def read(rows: np.ndarray) -> Batch:
             # Filled in place: memory that a list of images has freed is slow to get again.
-            images = np.empty((len(rows), size, size, data.num_channels), np.uint8)
+            images = np.empty((len(rows), size, size, data.num_channels), dtype)
             # A few files at a time, since those of a whole batch may fill gigabytes.
             for start in range(0, len(rows), row_reader.NUM_THREADS):
                 part = rows[start : start + row_reader.NUM_THREADS]
@@ -236,9 +240,8 @@ def evaluation_batches(
         indices = np.arange(start, start + batch_size)
         valid = indices < total
         indices = np.minimum(indices, total - 1)
-        images = np.stack(
-            [augmentation.place(source.read(i), size, whole=whole_images) for i in indices.tolist()]
-        )
+        pixels = (data.scale.before_framing(source.read(i)) for i in indices.tolist())
+        images = np.stack([augmentation.place(x, size, whole=whole_images) for x in pixels])
         yield _finish(data, images, source.labels[indices]), valid
 
 
@@ -252,7 +255,4 @@ def _finish(data: ImageData, images: np.ndarray, labels: np.ndarray) -> Batch:
     """A batch of standardized images and one-hot targets."""
     targets = np.zeros((len(labels), len(data.class_names)), np.float32)
     targets[np.arange(len(labels)), labels] = 1
-    return {
-        "images": augmentation.normalize(images, data.scale.mean, data.scale.std),
-        "targets": targets,
-    }
+    return {"images": data.scale.after_framing(images), "targets": targets}

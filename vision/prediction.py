@@ -34,8 +34,9 @@ def classify(
 
     Args:
         model: its run folder, its file, a file of `gossamer quantize`, or the result of `load`.
-        images: a file or a folder, or a list of files, folders, images of Pillow and uint8 arrays
-            ``[height, width, channels]``. A folder stands for all images in it, at any depth.
+        images: a file or a folder, or a list of files, folders, images of Pillow and arrays
+            ``[height, width, channels]`` of uint8 or uint16. A folder stands for all images in it,
+            at any depth.
         on_error: whether a file that cannot be read is an error, or is skipped with a warning.
 
     Returns:

@@ -14,9 +14,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from google.protobuf.message import DecodeError
-from PIL import Image
 
-from ..core.files import data_folder, images, tf_example, whole_file
+from ..core.files import data_folder, deep_pixels, images, tf_example, whole_file
 from ..core.files.image_rules import ImageRules
 from ..core.files.tf_record import TFRecords
 from ..core.guards import extras
@@ -27,7 +26,6 @@ _FORMATS = "array_record", "tfrecord"
 _HELD_OUT_OF_0_7 = "test", "validation", "val", "valid", "dev"
 _HELD_OUT = "test", "testing", "validation", "val", "valid", "dev", "eval", "evaluation"
 _SAMPLED_IMAGES = 100  # of a split with unusual pixels; as many as a run's data digest reads
-_MAX_UPPER_BYTE_OF_12_BITS = 15  # the largest upper byte of 12-bit sensor data stored in 16 bits
 _CONVERT = "convert the set to uint8 images with 1 or 3 channels"
 
 
@@ -68,16 +66,22 @@ class Examples(Sequence[dict[str, Any]]):
             raise ValueError(f"{self._cache}: differs from the records; delete this cache file.")
         return {"image": image, "label": label}
 
-    def decode(self, index: int, rules: ImageRules) -> Image.Image:
-        """Decodes an example's image to RGB."""
-        return self.decode_content(self[index]["image"], rules)
+    @property
+    def is_deep(self) -> bool:
+        """Whether the set declares its images as uint16."""
+        return self._features.dtype == np.uint16
 
-    def decode_content(self, content: bytes, rules: ImageRules) -> Image.Image:
-        """Decodes the "image" of an example to RGB."""
+    def decode(
+        self, content: bytes, rules: ImageRules, pixel_bits: int | None = None
+    ) -> images.Decoded:
+        """Decodes the "image" of an example to RGB; see `images.decode`."""
         with _reading(self._folder):
             if rules < ImageRules.V0_8:
                 return images.decode(content, rules)
-            image, drops_alpha = images.decode_as_stored(content)
+            keep_depth = self.is_deep and rules >= ImageRules.V0_13
+            image, drops_alpha = images.decode_as_stored(content, keep_depth=keep_depth)
+        if pixel_bits and isinstance(image, np.ndarray):
+            image = deep_pixels.keep_upper_bits(image, pixel_bits)
         # If the feature declares 1 or 3 channels, TensorFlow drops a file's alpha channel too.
         if drops_alpha and self._features.stored_channels not in (1, 3):
             raise ValueError(
@@ -87,29 +91,10 @@ class Examples(Sequence[dict[str, Any]]):
         return image
 
     def check_pixels(self, rules: ImageRules) -> None:
-        """Raises `ValueError` if the images do not fit into 8-bit gray or RGB.
-
-        Two kinds do not: images with transparency, for which `decode` raises, and uint16 images
-        that use at most 12 bits. `rules` is the release whose image decoding a run or model keeps;
-        before 0.8, there is no check.
-        """
-        has_16_bits = self._features.dtype == np.uint16
-        is_8_bit_gray_or_rgb = not has_16_bits and self._features.stored_channels in (1, 3)
-        if is_8_bit_gray_or_rgb or rules < ImageRules.V0_8 or not len(self):
-            return
-        sample = range(0, len(self), max(1, len(self) // _SAMPLED_IMAGES))
-        # Decoding the sample is itself the check for transparency. It keeps the upper byte of a
-        # 16-bit pixel, which is at most 15 for 12-bit data.
-        brightest = max(np.asarray(self.decode(index, rules)).max() for index in sample)
-        if not has_16_bits or brightest > _MAX_UPPER_BYTE_OF_12_BITS:
-            return
-        # A dark sample proves nothing where bright images are rare, as in astronomy.
-        maxima = (np.asarray(self.decode(index, rules)).max() for index in range(len(self)))
-        if all(maximum <= _MAX_UPPER_BYTE_OF_12_BITS for maximum in maxima):
-            raise ValueError(
-                f"{self._folder}: its uint16 images use at most 12 bits, and would be almost black "
-                f"in 8 bits; {_CONVERT}."
-            )
+        """Raises `ValueError` if a sample of the images has transparency, as `decode` does."""
+        if self._features.stored_channels not in (1, 3):
+            for index in range(0, len(self), max(1, len(self) // _SAMPLED_IMAGES)):
+                self.decode(self[index]["image"], rules)
 
     def _parse(self, index: int) -> tuple[bytes, int]:
         """Returns the encoded image and the label of a record."""

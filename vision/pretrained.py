@@ -22,8 +22,8 @@ from .config import (
     PolicyName,
     VisionConfig,
 )
-from .data import Scale
 from .models.torch_weights import from_torch
+from .scales import Scale
 
 HEAD = "fc"  # the last layer
 _NETWORKS: dict[str, NetworkName] = {  # by timm's names of architectures

@@ -6,31 +6,34 @@ images are never mistaken for prepared ones.
 """
 
 import contextlib
+import dataclasses
 import functools
 import hashlib
 import json
 import os
 import pathlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
+import cattrs
 import numpy as np
 
 from ..core.files import data_folder, images, record_folder, whole_file
-from ..core.files.deep_pixels import STORED_BITS
 from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.files.jpeg_parts import Jpeg
 from ..core.guards import paths, user_warnings
-from . import prepared_sets
+from . import prepared_sets, scales
 from ._rows import SPLITS, class_names, generate
 from ._rows import decode as decode
 from .cropping import Picture
 from .folders import Row
 from .folders import list_images as list_images
 from .prepared_sets import PreparedSet
+from .scales import Scale
 
 KEPT_BYTES = 2**29  # of the decoded images of a split, of which each has an equal share
 _DRAWN_ONE_IN = 10  # images, for the test of a set that has none
+_MEASURED_IMAGES = 1000  # evenly spaced; the error of their mean is 3% of a deviation at most
 
 
 class Opened(NamedTuple):
@@ -40,24 +43,40 @@ class Opened(NamedTuple):
     class_names: tuple[str, ...]
 
 
+class Depth(NamedTuple):
+    """The 16-bit files among a split's images."""
+
+    share: float  # from 0 to 1
+    scale: Scale | None  # of the images, if most of them have 16 bits
+
+
 def with_rules(
     read: Callable[[int], np.ndarray], rules: ImageRules, pixel_bits: int | None = None
 ) -> Callable[[int], np.ndarray]:
-    """Makes a reader of records decode by `rules`; any other gives pixels, and stays as it is.
-
-    Without `pixel_bits`, it keeps its own, if the rules have any.
-    """
-    if not isinstance(read, _Reader):
-        return read
-    pixel_bits = pixel_bits or (read.pixel_bits if rules >= ImageRules.V0_12 else STORED_BITS)
-    if (read.rules, read.pixel_bits) == (rules, pixel_bits):
+    """Makes a reader of records decode by `rules`; any other gives pixels, and stays as it is."""
+    if not isinstance(read, _Reader) or (read.rules, read.pixel_bits) == (rules, pixel_bits):
         return read
     return read._replace(rules=rules, pixel_bits=pixel_bits, kept={})
 
 
-def get_pixel_bits(read: Callable[[int], np.ndarray]) -> int:
-    """Returns the bits by which a reader scales 16-bit files."""
-    return read.pixel_bits if isinstance(read, _Reader) else STORED_BITS
+def measure_depth(read: Callable[[int], np.ndarray]) -> Depth:
+    """Finds the share of 16-bit files in a sample of a split, and the scale of a split of them."""
+    if not isinstance(read, _Reader):
+        return Depth(0, None)
+    if isinstance(read.source, prepared_sets.Examples) and not read.source.is_deep:
+        return Depth(0, None)
+    reader = read._replace(rules=CURRENT_RULES, pixel_bits=None, kept={})
+    total = len(reader.source if reader.chosen is None else reader.chosen)
+    sample = np.linspace(0, total - 1, min(total, _MEASURED_IMAGES)).astype(int).tolist()
+
+    def measure() -> tuple[float, Any]:
+        files = (reader.source[reader.find_record(index)]["image"] for index in sample)
+        share = sum(map(images.is_deep, files)) / len(sample)
+        scale = scales.measure(map(reader, sample)) if share > 0.5 else None
+        return share, scale and dataclasses.asdict(scale)
+
+    share, scale = _remember(read.depth_file, measure) if read.depth_file else measure()
+    return Depth(share, cattrs.structure(scale, Scale) if scale else None)
 
 
 def fetch(read: Callable[[int], np.ndarray], index: int) -> bytes | np.ndarray:
@@ -106,9 +125,11 @@ def open_with_rows(
         user_warnings.warn(f"Left out {len(skipped)} of {len(rows)} images:{reasons}")
     kept = [row for row in rows if not any(x.startswith(f"{row.path}: ") for x in skipped)]
     sources = {split: stored.open(split) for split in SPLITS}
-    bits = STORED_BITS if rules < ImageRules.V0_12 else _count_bits(stored.path, sources.values())
     opened = {
-        split: (_Reader(source, 3, {}, rules, bits), _labels(stored.path, split, source))
+        split: (
+            _Reader(source, 3, {}, rules, depth_file=stored.path / f"depth-{split}.json"),
+            _labels(stored.path, split, source),
+        )
         for split, source in sources.items()
     }
     return Opened(opened, class_names(rows)), kept
@@ -187,18 +208,19 @@ class _Reader(NamedTuple):
     num_channels: int
     kept: dict[int, np.ndarray]
     rules: ImageRules
-    pixel_bits: int = STORED_BITS  # that the 16-bit files of a folder use
+    pixel_bits: int | None = None  # by which 16-bit files are reduced to 8, if at all
     chosen: np.ndarray | None = None  # the records of this split, if not all
+    depth_file: pathlib.Path | None = None  # keeps the `Depth` of a folder's split
 
     def __call__(self, index: int) -> np.ndarray:
-        """The decoded image of a record, uint8 ``[height, width, num_channels]``."""
+        """The decoded image of a record, ``[height, width, num_channels]``."""
         image = open_fetched(self, index, self.fetch(index), crop_size=None)
         assert isinstance(image, np.ndarray)
         return image
 
     def fetch(self, index: int) -> bytes | np.ndarray:
         """Returns an image's file, or its pixels if they are kept."""
-        record = self._find_record(index)
+        record = self.find_record(index)
         return self.kept[record] if record in self.kept else self.source[record]["image"]
 
     def decode(self, index: int, content: bytes, crop_size: int | None) -> Picture:
@@ -213,23 +235,27 @@ class _Reader(NamedTuple):
             if jpeg and max(jpeg.size) > crop_size and not self._is_kept(jpeg.size):
                 return jpeg
         if isinstance(self.source, prepared_sets.Examples):
-            picture = self.source.decode_content(content, self.rules)
+            picture = self.source.decode(content, self.rules, self.pixel_bits)
         else:
             picture = images.decode(content, self.rules, pixel_bits=self.pixel_bits)
-        is_kept = self._is_kept(picture.size)
+        if isinstance(picture, np.ndarray):
+            is_kept = self._is_kept(picture.shape[:2], picture.itemsize)
+        else:
+            is_kept = self._is_kept(picture.size)
         if is_color_crop and not is_kept:
             return picture
         pixels = images.to_pixels(picture, self.num_channels)
         if is_kept:
-            self.kept[self._find_record(index)] = pixels
+            self.kept[self.find_record(index)] = pixels
         return pixels
 
-    def _find_record(self, index: int) -> int:
+    def find_record(self, index: int) -> int:
+        """Returns the number of an image's record."""
         return int(index if self.chosen is None else self.chosen[index])
 
-    def _is_kept(self, size: tuple[int, int]) -> bool:
+    def _is_kept(self, size: tuple[int, ...], itemsize: int = 1) -> bool:
         """Tells whether a whole split of images of this size would fit into `KEPT_BYTES`."""
-        return size[0] * size[1] * self.num_channels * len(self.source) <= KEPT_BYTES
+        return size[0] * size[1] * itemsize * self.num_channels * len(self.source) <= KEPT_BYTES
 
     def __reduce__(self) -> Any:  # for another process, which keeps images of its own
         return _Reader, tuple(self._replace(kept={}))
@@ -242,16 +268,6 @@ def _labels(folder: pathlib.Path, split: str, source: Sequence[dict[str, Any]]) 
         return [int(source[i]["label"]) for i in range(len(source))]
 
     return np.asarray(_remember(folder / f"labels-{split}.json", read), np.int32)
-
-
-def _count_bits(folder: pathlib.Path, sources: Iterable[Sequence[dict[str, Any]]]) -> int:
-    """The most bits that a 16-bit file uses, in any split, so that all splits are scaled alike."""
-
-    def count() -> int:
-        contents = (source[i]["image"] for source in sources for i in range(len(source)))
-        return max(filter(None, map(images.count_bits, contents)), default=STORED_BITS)
-
-    return _remember(folder / "pixel-bits.json", count)
 
 
 def _remember(file: pathlib.Path, compute: Callable[[], Any]) -> Any:

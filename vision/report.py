@@ -137,7 +137,7 @@ def _show_mistakes(names: Sequence[str], data: ImageData, logits: np.ndarray) ->
         page.markup(
             '<figure><img src="{0}" alt="{1}"><figcaption><strong>{1}</strong>, taken for {2} '
             "({3:.0%})<small>{4}</small></figcaption></figure>\n",
-            _make_thumbnail(test.read(i)),
+            _make_thumbnail(data.scale.to_photograph(test.read(i))),
             own_names[i],
             names[guesses[i]],
             float(np.exp(log_probabilities[i].max())),

@@ -33,21 +33,22 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
     index, total = part
     if not 1 <= index <= total:
         raise ValueError(f"`part` must be K of N with 1 <= K <= N, got {index} of {total}.")
-    images = functools.cache(lambda rules: open_data(study.data_name, rules=rules))
+    images = functools.cache(functools.partial(open_data, study.data_name))
     for setting in study.runs()[index - 1 :: total]:
         where = Path(folder) / setting.name
-        rules = experiment.as_recorded(setting.config, where).data.image_rules
+        options = experiment.as_recorded(setting.config, where).data
+        decoding = {"rules": options.image_rules, "pixel_bits": options.pixel_bits}
         if not _is_finished(setting, where):
             if processes.is_first():
                 show(f"\n{where}")
             try:
-                experiment.train(setting.config, where, data=images(rules))
+                experiment.train(setting.config, where, data=images(**decoding))
             except FloatingPointError as error:
                 if processes.is_first():
                     whole_file.write_text(where / DIVERGED, f"{error}\n")
                 processes.wait("the run diverged")
         if study.slices and processes.is_first() and (where / experiment.RESULT).exists():
-            study_results.measure(where, experiment.PACKED, images(rules))
+            study_results.measure(where, experiment.PACKED, images(**decoding))
         yield _row(setting, where)
 
 

@@ -25,7 +25,14 @@ class ImageRules(enum.IntEnum):
     V0_8 = 6
     """The same for files. Prepared sets give their stored pixels, and have more split names."""
     V0_12 = 7
-    """The 16-bit files of a folder are scaled by the bits that they use, see `deep_pixels`."""
+    """The 16-bit files of a folder are scaled to 8 bits by the `pixel_bits` that a run stored."""
+    V0_13 = 8
+    """16-bit files keep their depth, see `deep_pixels`."""
 
 
-CURRENT_RULES = ImageRules.V0_12
+CURRENT_RULES = ImageRules.V0_13
+
+
+def keeps_depth(rules: ImageRules, pixel_bits: int | None) -> bool:
+    """Tells whether 16-bit files are read as uint16; `pixel_bits` asks for 8 bits instead."""
+    return rules >= ImageRules.V0_13 and pixel_bits is None

@@ -1,6 +1,6 @@
 """The one decoder of images, for training, classifying and quantizing.
 
-It gives what a viewer shows, in 8-bit RGB. Pillow's plain conversion does not: it ignores the
+It gives what a viewer shows, in RGB. Pillow's plain conversion does not: it ignores the
 orientation that a camera notes, clips 16 bits at 255, ignores the profile of printing inks, and
 reveals whatever color lies under transparent pixels. Of several pages or frames, the first is read.
 
@@ -17,7 +17,7 @@ from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from . import deep_pixels
 from .deep_pixels import STORED_BITS
-from .image_rules import CURRENT_RULES, ImageRules
+from .image_rules import CURRENT_RULES, ImageRules, keeps_depth
 
 SUFFIXES = (
     *(".jpg", ".jpeg", ".png", ".bmp", ".webp", ".gif", ".tif", ".tiff", ".avif"),
@@ -26,6 +26,10 @@ SUFFIXES = (
 )
 
 Source = str | os.PathLike[str] | Image.Image | np.ndarray
+# Pillow has no mode for deep colors, so they are uint16 ``[height, width, 3]``.
+Decoded = Image.Image | np.ndarray
+
+_LUMA = (0.299, 0.587, 0.114)  # ITU-R 601, as in Pillow's conversion to gray
 
 
 def decode(
@@ -34,11 +38,11 @@ def decode(
     *,
     least_side: int | None = None,
     pixel_bits: int | None = None,
-) -> Image.Image:
+) -> Decoded:
     """Decodes the bytes of a file to an RGB image; raises a ValueError if it cannot.
 
     With `least_side`, a large JPEG may come out smaller, down to so many pixels, which is quicker.
-    `pixel_bits` are the bits that a 16-bit file uses, see `count_bits`; by default all.
+    A 16-bit file keeps its depth. With `pixel_bits`, the bits that it uses, it is reduced to 8.
     """
     with _open(content) as image:
         if least_side is not None:
@@ -58,19 +62,22 @@ def is_plain_jpeg(content: bytes) -> bool:
     return False
 
 
-def count_bits(content: bytes) -> int | None:
-    """Counts the bits that a 16-bit file uses: 8, 10, 12, 14 or 16; None for any other image."""
+def is_deep(content: bytes) -> bool:
+    """Tells by its headers whether `decode` can get more than 8 bits from a file."""
     with _open(content) as image:
-        return deep_pixels.count_bits(image)
+        return deep_pixels.is_deep(image)
 
 
-def decode_as_stored(content: bytes) -> tuple[Image.Image, bool]:
-    """Decodes to 8-bit RGB like TensorFlow, ignoring orientation, color profiles and alpha.
+def decode_as_stored(content: bytes, *, keep_depth: bool = False) -> tuple[Decoded, bool]:
+    """Decodes to RGB like TensorFlow, ignoring orientation, color profiles and alpha.
 
     Returns:
         The image, and whether an alpha channel was dropped that was not fully opaque.
     """
     with _open(content) as image:
+        if keep_depth and deep_pixels.is_deep(image):
+            colors, alpha = deep_pixels.read_as_stored(image)
+            return colors, alpha is not None and bool(alpha.min() < deep_pixels.WHITE)
         image.load()
         if image.mode == "RGB":
             return image, False
@@ -94,8 +101,8 @@ def _open(content: bytes) -> Iterator[Image.Image]:
 
 def read(
     source: Source, rules: ImageRules = CURRENT_RULES, pixel_bits: int | None = None
-) -> Image.Image:
-    """Reads a path, an image of Pillow, or uint8 pixels as an RGB image; see `decode`.
+) -> Decoded:
+    """Reads a path, an image of Pillow, or an array of pixels as an RGB image; see `decode`.
 
     Raises:
         ValueError: if a file is no readable image; the message names it.
@@ -103,6 +110,12 @@ def read(
     """
     if isinstance(source, np.ndarray) and source.dtype == np.uint8:
         return _to_rgb(_from_pixels(source), rules)
+    if (
+        isinstance(source, np.ndarray)
+        and source.dtype == np.uint16
+        and keeps_depth(rules, pixel_bits)
+    ):
+        return _from_deep_pixels(source)
     if isinstance(source, Image.Image):
         return _to_rgb(source, rules, pixel_bits)
     if not isinstance(source, str | os.PathLike):
@@ -118,8 +131,12 @@ def read(
         ) from None
 
 
-def to_pixels(image: Image.Image, num_channels: int) -> np.ndarray:
-    """Turns an RGB image into uint8 ``[height, width, num_channels]``; one channel is gray."""
+def to_pixels(image: Decoded, num_channels: int) -> np.ndarray:
+    """Turns an RGB image into ``[height, width, num_channels]`` of its depth; 1 channel is gray."""
+    if isinstance(image, np.ndarray):
+        return (
+            image if num_channels == 3 else (image @ _LUMA).round().astype(image.dtype)[..., None]
+        )
     pixels = np.asarray(image.convert("L") if num_channels == 1 else image)
     return pixels.reshape(*pixels.shape[:2], num_channels)
 
@@ -132,13 +149,23 @@ def _from_pixels(pixels: np.ndarray) -> Image.Image:
     return Image.fromarray(pixels[..., 0] if pixels.shape[2:] == (1,) else pixels)
 
 
+def _from_deep_pixels(pixels: np.ndarray) -> np.ndarray:
+    if pixels.ndim < 2 or pixels.shape[2:] not in ((), (1,), (3,)):
+        raise ValueError(
+            f"a uint16 image must be [height, width], or have 1 or 3 channels, got {pixels.shape}."
+        )
+    return np.broadcast_to(np.atleast_3d(pixels), (*pixels.shape[:2], 3))
+
+
 def _is_shown_as_stored(image: Image.Image) -> bool:
     """Tells whether an image is an upright JPEG in RGB, which no edition of the rules changes."""
     is_plain = (image.format, image.mode) == ("JPEG", "RGB")
     return is_plain and image.getexif().get(ExifTags.Base.Orientation, 1) == 1
 
 
-def _to_rgb(image: Image.Image, rules: ImageRules, pixel_bits: int | None = None) -> Image.Image:
+def _to_rgb(image: Image.Image, rules: ImageRules, pixel_bits: int | None = None) -> Decoded:
+    if keeps_depth(rules, pixel_bits) and deep_pixels.is_deep(image):
+        return deep_pixels.read(image)
     if rules >= ImageRules.V0_5:
         return _as_shown(image, pixel_bits or STORED_BITS)
     if rules == ImageRules.V0_4 and image.mode.startswith("I;16"):

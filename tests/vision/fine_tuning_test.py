@@ -1,8 +1,10 @@
 """From a checkpoint of timm and a folder to labels, scores and four bits, by the commands."""
 
 import dataclasses
+import itertools
 import json
 import shutil
+from pathlib import Path
 
 import chex
 import jax
@@ -354,3 +356,15 @@ def test_bad_input_is_refused(command, message, home, capsys):
 def test_a_configuration_must_name_the_pretrained_architecture(home):
     with pytest.raises(ValueError, match=r"`network\.name` must be resnet18_imagenet"):
         pretrained.read_variables(pretrained.open_checkpoint("timm"), "resnet50")
+
+
+@pytest.mark.release
+def test_a_pretrained_network_gets_dim_16_bit_images_by_their_own_scale():
+    generator = np.random.default_rng(0)
+    for split, name, number in itertools.product(("train", "val"), ("dark", "light"), range(4)):
+        (folder := Path("dim", split, name)).mkdir(parents=True, exist_ok=True)
+        pixels = generator.integers(300, 320, (12, 16)) + 100 * (name == "light")  # one upper byte
+        Image.fromarray(pixels.astype("u2")).save(folder / f"{number}.png")
+    assert main(f"{TRAIN} --run dim-run".replace("pets", "dim").split()) == 0
+    assert vision.load("dim-run").scale == vision.open_data("dim").scale
+    assert [x.label for x in vision.classify("dim-run", "dim/val")] == ["dark"] * 4 + ["light"] * 4

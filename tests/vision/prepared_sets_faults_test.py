@@ -155,7 +155,6 @@ def test_damaged_metadata_is_refused(prepare, name):
         (RGBA, 4, np.uint8, "2 or 4 channels"),
         (RGBA, None, np.uint8, "2 or 4 channels"),
         (RGBA[..., :2], 2, np.uint8, "2 or 4 channels"),
-        (RGB[..., 0].astype(np.uint16) * 16, 1, np.uint16, "12 bits"),
     ],
 )
 def test_pixels_that_do_not_fit_8_bit_rgb_are_refused(prepare, pixels, channels, dtype, reason):
@@ -166,12 +165,17 @@ def test_pixels_that_do_not_fit_8_bit_rgb_are_refused(prepare, pixels, channels,
         assert open_configured(RUN_OF_0_7).train.read(0).shape[:2] == (4, 6)
 
 
-def test_one_bright_image_outside_the_sample_shows_that_16_bits_are_used(prepare):
-    dark, bright = (encode(np.full((4, 6), value, np.uint16)) for value in (100, 60_000))
-    train = examples([0], dark) + examples([1], bright) + examples([0, 1] * 100, dark)
-    prepare(channels=1, dtype=np.uint16, train=train)
+def test_12_bit_images_keep_their_depth_and_earlier_runs_their_upper_byte(prepare):
+    dark, bright = (encode(np.full((4, 6), value, np.uint16)) for value in (1_000, 3_000))
+    splits = {"train": examples([0], dark) + examples([1], bright), "test": examples([0], dark)}
+    prepare(channels=1, dtype=np.uint16, **splits)
     data = open_data("things")
-    assert len(data.train) + len(data.test) == len(train)
+    np.testing.assert_array_equal(data.test.read(0), np.full((4, 6, 1), 1_000, "u2"), strict=True)
+    assert (*data.scale.mean, *data.scale.std) == pytest.approx((2_000 / 65_535, 1_000 / 65_535))
+    earlier = open_configured(DataConfig("things", image_rules=ImageRules.V0_12, pixel_bits=16))
+    assert earlier.test.read(0).max() == 1_000 >> 8
+    assert not earlier.scale.is_measured
+    assert open_data("things", pixel_bits=12).test.read(0).max() == 1_000 >> 4
 
 
 @pytest.mark.parametrize(
@@ -179,7 +183,7 @@ def test_one_bright_image_outside_the_sample_shows_that_16_bits_are_used(prepare
     [
         (RGBA, 3, RGB),
         (np.dstack([RGB, np.full((4, 6), 255, np.uint8)]), 4, RGB),
-        (RGB[..., 0].astype(np.uint16) * 257, 1, RGB[..., :1]),
+        (RGB[..., 0].astype(np.uint16) * 257, 1, RGB[..., :1].astype(np.uint16) * 257),
     ],
 )
 def test_other_pixels_are_read_as_stored(prepare, pixels, channels, expected):

@@ -41,7 +41,8 @@ class ImageReader:
         """Makes [3, height, width] of a path, an image of Pillow, or uint8 [height, width, 3]."""
         from ...files import images as decoder  # late, since Pillow takes time to import
 
-        picture = decoder.read(image, ImageRules(self.rules))
+        # These models have learned from photographs, so a 16-bit file gives its upper byte.
+        picture: Any = decoder.read(image, ImageRules(self.rules), pixel_bits=16)
         if len(self.size) == 2:
             height, width = self.size
         else:

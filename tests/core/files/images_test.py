@@ -12,10 +12,10 @@ from gossamer.core.files import images
 RAMP = np.linspace(0, 65535, 1024).reshape(32, 32).astype("u2")
 
 
-def stored(image, kind, **options):
+def stored(image, kind, pixel_bits=None, **options):
     content = io.BytesIO()
     image.save(content, kind, **options)
-    return np.asarray(images.decode(content.getvalue()))
+    return np.asarray(images.decode(content.getvalue(), pixel_bits=pixel_bits))
 
 
 @pytest.mark.parametrize("kind", ["JPEG", "PNG", "TIFF", "WEBP"])
@@ -34,12 +34,15 @@ def test_an_image_is_turned_upright(kind, orientation, turns):
 )
 def test_sixteen_bits_are_a_ramp(kind, order):
     image = Image.fromarray(RAMP.astype(f"{order}u2"))
-    found = stored(image.convert("I") if kind == "PPM" else image, kind)
-    np.testing.assert_array_equal(found, np.dstack([RAMP // 256] * 3))
+    image = image.convert("I") if kind == "PPM" else image
+    np.testing.assert_array_equal(stored(image, kind), np.dstack([RAMP] * 3), strict=True)
+    np.testing.assert_array_equal(stored(image, kind, 16), np.dstack([RAMP // 256] * 3))
 
 
 def test_a_deep_tiff_may_count_from_white():
     found = stored(Image.fromarray(RAMP), "TIFF", tiffinfo={262: 0})
+    np.testing.assert_array_equal(found[..., 0], 65_535 - RAMP)
+    found = stored(Image.fromarray(RAMP), "TIFF", 16, tiffinfo={262: 0})
     np.testing.assert_array_equal(found[..., 0], 255 - RAMP // 256)
 
 
@@ -84,7 +87,9 @@ def test_inks_follow_their_profile(kind, profile, color):
     ],
 )
 def test_what_is_transparent_lies_on_white(image, options, gray):
-    np.testing.assert_array_equal(stored(image, "PNG", **options), np.full((2, 2, 3), gray))
+    np.testing.assert_array_equal(stored(image, "PNG", 16, **options), np.full((2, 2, 3), gray))
+    if image.mode == "I;16":
+        np.testing.assert_array_equal(stored(image, "PNG", **options), 300 if gray == 1 else 65_535)
 
 
 def test_other_sources_and_bad_ones(tmp_path):
