@@ -29,11 +29,11 @@ def narrowed(
     def narrow(gradient: Any, update: Any) -> Any:
         return update.astype(jnp.float16) if _is_float16(gradient) else update
 
-    def update(gradients: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
-        updates, state = transform.update(gradients, state, params, **extra_args)
+    def update(updates: Any, state: Any, params: Any = None, **extra_args: Any) -> Any:
+        results, state = transform.update(updates, state, params, **extra_args)
         # Match the trees by leaf order, since their sharding annotations may differ.
-        leaves = map(narrow, jax.tree.leaves(gradients), jax.tree.leaves(updates))
-        return jax.tree.structure(updates).unflatten(leaves), state
+        leaves = map(narrow, jax.tree.leaves(updates), jax.tree.leaves(results))
+        return jax.tree.structure(results).unflatten(leaves), state
 
     return optax.GradientTransformationExtraArgs(transform.init, update)
 
