@@ -92,7 +92,8 @@ def apply_pillow(function: Callable[[Image.Image], Image.Image], image: np.ndarr
     if image.dtype == np.uint8 and image.shape[-1] > 1:
         return np.asarray(function(Image.fromarray(image)))
     # Pillow's images of floats have one channel.
-    return np.dstack([function(Image.fromarray(plane)) for plane in np.moveaxis(image, -1, 0)])
+    planes = map(Image.fromarray, np.moveaxis(image, -1, 0))
+    return np.dstack([np.asarray(function(plane)) for plane in planes])
 
 
 def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...]) -> np.ndarray:
