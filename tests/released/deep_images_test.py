@@ -6,8 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from gossamer import vision
 from gossamer.cli.main import main
 from gossamer.core.files import record_folder
+from gossamer.core.runs import data_digest
+from gossamer.vision import run_data
 
 from . import deep_images
 
@@ -36,6 +39,13 @@ def test_a_model_predicts_the_same(model):
     # Quantized activations may fall on either side of a level, depending on the processor.
     tolerance = 2e-3 if model == "small.safetensors" else 1e-5
     assert deep_images.predict(model) == pytest.approx(released, abs=tolerance)
+
+
+def test_pixel_bits_gives_the_pixels_of_the_release():
+    data = vision.open_data("camera", pixel_bits=12)
+    assert not data_digest.changes("runs/camera", run_data.digest(data))
+    assert data.scale == vision.load("runs/camera").scale
+    assert data_digest.changes("runs/camera", run_data.digest(vision.open_data("camera")))
 
 
 def test_a_finished_run_scores_the_same():
