@@ -12,7 +12,7 @@ import gossamer
 from . import defaults_of_0_11
 from .defaults_of_0_11 import INPUTS, MODELS
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*does not preserve the zeros")]
+pytestmark = pytest.mark.slow
 
 ROUNDING = 1e-4  # of float32 sums of 64 terms, in another order
 
