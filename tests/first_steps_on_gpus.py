@@ -10,6 +10,7 @@ import contextlib
 import functools
 import runpy
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import jax
 import numpy as np
@@ -81,7 +82,9 @@ def per_node(step, mesh, **options):
         if not compiled:
             compiled.append(True)
             compiling.append(True)
-            compile_for_target(jax.jit(PER_NODE(step, MESH, **options)), arguments)
+            for_target = jax.jit(PER_NODE(step, MESH, **options))
+            with ThreadPoolExecutor() as pool:  # A new thread lacks the program's mesh.
+                pool.submit(compile_for_target, for_target, arguments).result()
             compiling.clear()
         return real(*arguments)
 
