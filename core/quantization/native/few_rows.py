@@ -30,13 +30,13 @@ from .smoothing import Smoothing
 
 MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
 # Calls of the kernel among which rows are divided. Each reads 4.25 bits of a weight, so three still
-# read less than bfloat16 has (benchmarks/devices/packed_on_gpus.py). TPUs were not counted.
+# read less than bfloat16 has. TPUs were not counted.
 _MAX_PASSES = {"cuda": 3, "tpu": 1}
 # With more, the rows of a loop are 4 MB at a width of 1,024, and bytes count rather than launches.
 _MAX_ROWS_IN_LOOP = 1024
 _MAX_SUMMED_ROWS = 2  # with more, jax 0.10.2 writes the matrix unpacked for `multiply_by_sums` too
 _ROTATIONS = (1, 32, 64, 128)  # those of `quantize_pretrained`; a warp rotates at most 128 inputs
-_MIN_CAPABILITY = 9.0  # Hopper: every kernel of Mosaic GPU starts with instructions of its own
+_MIN_CAPABILITY = 9.0  # Hopper. The kernels assemble from 8.0 on, but no older GPU has run them.
 _MAX_ELEMENTS = 2**31 - 1  # of an array, since kernels index by int32
 
 

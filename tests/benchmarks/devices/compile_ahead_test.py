@@ -58,3 +58,31 @@ def test_programs_compile_for_an_h100_and_lower_for_tpus(job):
     variables["PYTHONPATH"] = str(PLUGIN)
     done = subprocess.run(command, env=variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+ASSEMBLE = """
+import sys, jax
+from unittest import mock
+from gossamer.benchmarks import _programs
+from gossamer.benchmarks.analysis import gpus
+from gossamer.benchmarks.devices import compile_ahead
+
+jax.config.update("jax_platforms", "cpu")
+(build,) = _programs.choose(["codes_by_32_rows"]).values()
+capability = gpus.BY_NAME[sys.argv[1]].capability
+# Without a device, Mosaic GPU would assume Hopper.
+with mock.patch("jax.experimental.mosaic.gpu.utils._infer_arch", return_value=capability):
+    compile_ahead.check(build(1), compile_ahead.find_gpus(1, sys.argv[1])[:1], compiles=True)
+"""
+
+
+@pytest.mark.release
+@pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
+@pytest.mark.parametrize(("gpu", "target"), [("A100", "sm_80"), ("L4", "sm_89")])
+def test_the_packed_matmuls_kernels_assemble_for_older_gpus(gpu, target, tmp_path):
+    variables = {name: x for name, x in os.environ.items() if not name.startswith(("JAX_", "XLA_"))}
+    variables |= {"PYTHONPATH": str(PLUGIN), "MOSAIC_GPU_DUMP_TO": str(tmp_path)}
+    subprocess.run([sys.executable, "-c", ASSEMBLE, gpu], env=variables, check=True, timeout=900)
+    reports = [path.read_text() for path in tmp_path.glob("*.ptxas")]
+    assert len(reports) == 2  # One kernel quantizes the rows, and one multiplies.
+    assert all(f"for '{target}'" in report for report in reports)
