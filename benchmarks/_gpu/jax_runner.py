@@ -5,6 +5,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import jax
 
@@ -44,7 +45,8 @@ def prepare(case: Case) -> Work:
 def count(case: Case, gpu: str) -> dict[str, Any]:
     """Compiles a case for a GPU that is only described, and counts it."""
     device = compile_ahead.find_gpus(1, gpu)[0]
-    with compile_ahead.kernels_of(gpu):
+    # Some code chooses its form by JAX's default platform, which on a real GPU is this.
+    with compile_ahead.kernels_of(gpu), mock.patch("jax.default_backend", return_value="gpu"):
         program = _build(case, device)
         compiled, figures = _compile(program, jax.eval_shape(program.draw), device)
     return figures | {"counted": counts.count(compiled, gpus.BY_NAME[gpu])}

@@ -27,6 +27,8 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
+from ..jax_tools import accelerators
+
 LARGEST_CHUNK = 1 << 16
 
 
@@ -163,8 +165,11 @@ def _max_rows(x: jax.Array) -> jax.Array:
 
     On a CPU this is faster than ``jnp.max``, for which XLA splits a long reduction into stages and
     writes the input of the first stage to memory. Here, XLA fuses three halvings into one loop. A
-    barrier after every third halving keeps it from fusing more.
+    barrier after every third halving keeps it from fusing more. An accelerator would launch a
+    kernel for each of these parts, so it takes ``jnp.max``.
     """
+    if accelerators.find_platform() != "cpu":
+        return jnp.max(x, axis=0)
     level = 0
     while len(x) > 1:
         half = (len(x) + 1) // 2

@@ -349,15 +349,36 @@ def _arcs_backward(blank_id, residuals, gradients):
     # That takes half the time of masking the node, which a CPU may not vectorize.
     log_probs = jnp.where(log_probs <= 0, log_probs, 0)
     gradient = -total[..., None] * jnp.exp(log_probs)
-    # Two scatters touch two symbols of a node; comparing every symbol with the label takes longer.
-    gradient = gradient.at[..., blank_id].add(gradients.blank)
-    frame, node = jnp.indices(total.shape[1:], sparse=True)
-
-    def add_labels(gradient: jax.Array, labels: jax.Array, updates: jax.Array) -> jax.Array:
-        return gradient.at[frame, node, labels[None]].add(updates, unique_indices=True)
-
-    gradient = per_example(add_labels, gradient, next_labels, gradients.label)
+    gradient = jax.lax.platform_dependent(
+        gradient,
+        gradients,
+        next_labels,
+        cpu=functools.partial(_add_by_scatters, blank_id),
+        default=functools.partial(_add_by_masks, blank_id),
+    )
     return gradient.astype(logits.dtype), None
+
+
+def _add_by_scatters(
+    blank_id: int, values: jax.Array, arcs: Arcs, next_labels: jax.Array
+) -> jax.Array:
+    """Adds each node's two `arcs` to the `values` of their symbols; a CPU touches only these."""
+    values = values.at[..., blank_id].add(arcs.blank)
+    frame, node = jnp.indices(values.shape[1:3], sparse=True)
+
+    def add_labels(values: jax.Array, labels: jax.Array, updates: jax.Array) -> jax.Array:
+        return values.at[frame, node, labels[None]].add(updates, unique_indices=True)
+
+    return per_example(add_labels, values, next_labels, arcs.label)
+
+
+def _add_by_masks(
+    blank_id: int, values: jax.Array, arcs: Arcs, next_labels: jax.Array
+) -> jax.Array:
+    """The same sums, which an accelerator fuses into the kernel that computes the `values`."""
+    symbols = jnp.arange(values.shape[-1])[None, None, None]
+    values += jnp.where(symbols == blank_id, arcs.blank[..., None], 0)
+    return values + jnp.where(symbols == next_labels[:, None, :, None], arcs.label[..., None], 0)
 
 
 _arc_log_probs.defvjp(_arcs_forward, _arcs_backward)

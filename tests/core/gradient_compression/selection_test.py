@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.gradient_compression import selection
+from gossamer.core.jax_tools import accelerators
 
 largest_in_chunks = jax.jit(selection.largest_in_chunks, static_argnums=1)
 positions = jax.jit(selection.positions, static_argnums=(1, 2))
@@ -42,6 +43,17 @@ def test_largest_of_each_chunk(size, chunk):
     assert len(found) == selection.num_chunks(size, chunk) == len(expected)
     # No two magnitudes here are within C 2^-23 of each other.
     np.testing.assert_array_equal(found, expected)
+
+
+@pytest.mark.slow
+def test_an_accelerator_chooses_the_same_without_barriers(monkeypatch):
+    x = np.random.default_rng(0).standard_normal(1001).astype(np.float32)
+    expected = largest_in_chunks(x, 92)
+    monkeypatch.setattr(accelerators, "find_platform", lambda: "gpu")
+    with jax.default_matmul_precision("float32"):  # keeps this trace apart from the cached ones
+        traced = largest_in_chunks.trace(x, 92)
+    assert "optimization_barrier" not in str(traced.jaxpr)
+    np.testing.assert_array_equal(traced.lower().compile()(x), expected)
 
 
 @pytest.mark.slow

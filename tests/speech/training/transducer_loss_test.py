@@ -12,6 +12,8 @@ from jax.sharding import AxisType, PartitionSpec
 
 from gossamer.speech.training import lattice, transducer_loss
 
+from ...cli._devices.stand_ins import as_on_a_gpu
+
 loss_of = jax.jit(transducer_loss.transducer_loss, static_argnames="blank_id")
 joint_loss_of = transducer_loss.joint_transducer_loss
 
@@ -377,3 +379,24 @@ def test_tiles_follow_the_platform(platform, frames):
 
     traced = jax.jit(arcs).trace(jnp.zeros((8, 1024, 5)), jnp.zeros((8, 32, 5)))
     assert f"<8x{frames}x32x5xf32>" in traced.lower(lowering_platforms=(platform,)).as_text()
+
+
+@pytest.mark.slow
+def test_an_accelerator_gets_the_arcs_gradient_without_a_scatter(monkeypatch):
+    logits, _, labels, _ = single(problem(5))
+    labels = labels.at[0, 0].set(2)  # A label that is the blank adds both arcs to one symbol.
+
+    def by_log_softmax(logits):
+        log_probs = jax.nn.log_softmax(logits)
+        label = jnp.take_along_axis(log_probs[:, :, :-1], labels[:, None, :, None], axis=-1)
+        return jnp.sum(log_probs[..., 2]) + 3 * jnp.sum(label)
+
+    def by_arcs(logits):
+        arcs = transducer_loss.arc_log_probs(logits, labels, blank_id=2)
+        return jnp.sum(arcs.blank) + 3 * jnp.sum(arcs.label[:, :, :-1])
+
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    traced = jax.jit(jax.grad(by_arcs)).trace(logits)
+    assert "scatter" not in str(traced.jaxpr)
+    expected = jax.jit(jax.grad(by_log_softmax))(logits)
+    np.testing.assert_allclose(traced.lower().compile()(logits), expected, atol=2e-6)  # values to 4
