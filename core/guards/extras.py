@@ -19,18 +19,20 @@ from typing import Any
 from ... import __version__
 
 _ROOT = Path(__file__).resolve().parents[2]  # the folder of the package gossamer
-# The modules that markers in pyproject.toml leave out, and the systems that have no wheel of them.
-_WITHOUT_WHEEL = {
-    "array_record": "Windows or Python 3.15",
-    "grain": "Python 3.15",
-    "kaldialign": "Python 3.15",
-    "onnxruntime": "Python 3.15",
-    "tensorflow_datasets": "Python 3.15",
-}
+# The modules that have no wheel for a system, so that no pip command can add them there.
+_NOT_FOR_WINDOWS = ("array_record",)
+_NOT_FOR_PYTHON_3_15 = (
+    "array_record",
+    "grain",
+    "kaldialign",
+    "onnxruntime",
+    "ray",
+    "tensorflow_datasets",
+)
 
 
 class MissingExtraError(ModuleNotFoundError):
-    """A package of an extra is not installed; the message ends with the command to run."""
+    """A package of an extra is not installed; the message ends with the remedy."""
 
 
 @contextlib.contextmanager
@@ -64,13 +66,12 @@ def require(extra: str, *modules: str) -> None:
 
 
 def describe(module: str, extra: str) -> str:
-    """Returns one line that names a missing module, and ends with the command to run."""
-    need = f"this needs {module}, from the extra `{extra}`"
-    # Only on these systems can a missing wheel be the cause.
-    is_new_or_windows = sys.version_info >= (3, 15) or sys.platform == "win32"
-    if module in _WITHOUT_WHEEL and is_new_or_windows:
-        need += f" (it has no wheel for {_WITHOUT_WHEEL[module]})"
-    return f"{need}; run: {install_command(extra)}"
+    """Returns one line that names a missing module, and ends with the remedy."""
+    if sys.platform == "win32" and module in _NOT_FOR_WINDOWS:
+        return f"this needs {module}, which has no wheel for Windows; use Linux, as under WSL"
+    if sys.version_info >= (3, 15) and module in _NOT_FOR_PYTHON_3_15:
+        return f"this needs {module}, which has no wheel for Python 3.15; use Python 3.14"
+    return f"this needs {module}, from the extra `{extra}`; run: {install_command(extra)}"
 
 
 def install_command(extra: str) -> str:

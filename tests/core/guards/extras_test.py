@@ -69,8 +69,28 @@ def test_a_module_that_an_installed_package_lacks_is_not_blamed_on_the_extra():
 
 def test_a_system_without_a_wheel_is_told_so(monkeypatch):
     monkeypatch.setattr(sys, "platform", "win32")
-    assert "no wheel for Windows" in extras.describe("array_record", "speech")
-    assert "wheel" not in extras.describe("soundfile", "speech").partition("run:")[0]
+    message = extras.describe("array_record", "speech")
+    assert "no wheel for Windows; use Linux" in message
+    assert "pip" not in message
+    assert "pip install" in extras.describe("grain", "speech")
+
+
+@pytest.mark.checkout
+@pytest.mark.parametrize("minor", [13, 14, 15])
+def test_pip_is_advised_only_where_it_installs_the_package(minor, declared, monkeypatch):
+    system = {"python_version": f"3.{minor}", "sys_platform": "linux"}
+    # The other markers choose between two packages, or mark one that only saves time.
+    names = "array-record", "grain", "kaldialign", "onnxruntime", "tensorflow-datasets", "soundfile"
+    requirements = {requirement.name: requirement for requirement in declared["all"]}
+    for name in names:
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "version_info", (3, minor, 0))
+            patch.setattr(sys, "platform", "linux")
+            message = extras.describe(name.replace("-", "_"), "all")
+        marker = requirements[name].marker
+        is_installed = marker is None or marker.evaluate(system)
+        assert ("pip install" in message) == is_installed, name
+        assert ("use Python 3.14" in message) != is_installed, name
 
 
 @pytest.fixture(scope="module")
