@@ -1,7 +1,8 @@
 """Which channels of a recording with several tracks are transcribed.
 
 After the channels of each track, those of different tracks are compared. As within a track, the
-first minute decides, and whatever a channel has of its own later on is kept.
+first minute decides which are copies, and whatever a channel has of its own later on is kept. Stems
+are found anew each minute, from all audio so far, since a guest may join at any time.
 
     copies    the same audio in two codecs, or the microphones of a room, become one channel
     stems     screen recorders store a mix beside its sources (stems), which are muted
@@ -18,6 +19,7 @@ import numpy as np
 
 from . import channel_choice, crosstalk, excerpts, microphones
 
+_STEM_DECISION_SECONDS = 60  # are read ahead, and then muted by one decision
 _MIN_STEM_SHARE = 0.7  # of a channel's energy that a mix has too, as for copies within a track
 _MIN_MIXED_POWER = 0.1  # of a stem's power; a mean of three sources has 1/9, and an echo less
 _MIN_MIXED_CORRELATION = 0.3  # of a stem with its mix; that of two speakers stays below it
@@ -83,37 +85,45 @@ def _merge_copies(
 
 def _mute_stems(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
     """Silences each stem of blocks ``[samples, channels]`` wherever its mix has the same sound."""
-    beginning, blocks = channel_choice.peek(blocks, sample_rate)
-    mixes = _find_mixes(beginning, sample_rate)
     # Each excerpt is a second, `core`, with half a second of context on either side.
-    for samples, core in excerpts.regroup(blocks, sample_rate, sample_rate // 2):
-        second = samples[core].copy()
-        for stem, mix in mixes.items():
-            _, correlation = channel_choice.correlate(samples[:, [mix, stem]], 0, sample_rate)
-            if correlation > _MIN_MIXED_CORRELATION:
-                second[:, stem] = 0
-        yield second
+    seconds = excerpts.regroup(blocks, sample_rate, sample_rate // 2)
+    shared, totals = np.zeros(()), np.zeros(())  # energies so far, see `_find_mixes`
+    while minute := list(itertools.islice(seconds, _STEM_DECISION_SECONDS)):
+        for samples, core in minute:
+            shared = shared + _measure_shared_energies(samples[core], sample_rate)
+            totals = totals + channel_choice.sum_energies(samples[core])
+        mixes = _find_mixes(shared / np.maximum(totals, 1e-20))
+        for samples, core in minute:
+            second = samples[core].copy()
+            for stem, mix in mixes.items():
+                _, correlation = channel_choice.correlate(samples[:, [mix, stem]], 0, sample_rate)
+                if correlation > _MIN_MIXED_CORRELATION:
+                    second[:, stem] = 0
+            yield second
 
 
-def _find_mixes(samples: np.ndarray, sample_rate: int) -> dict[int, int]:
-    """Finds the stems among ``[samples, channels]``; returns the index of each one's mix.
+def _measure_shared_energies(second: np.ndarray, sample_rate: int) -> np.ndarray:
+    """Returns ``[mix, stem]``: a channel's energy in ``[samples, channels]``, if the mix has it."""
+    energies = channel_choice.sum_energies(second)
+    shared = np.zeros((len(energies), len(energies)))
+    for mix in np.flatnonzero(energies).tolist():
+        is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
+        # A much quieter channel has only an echo of the stem, and is no mix of it.
+        is_mix_loud_enough = energies[mix] >= _MIN_MIXED_POWER * energies
+        shared[mix] = energies * is_alike * is_mix_loud_enough
+    return shared
+
+
+def _find_mixes(shared_fractions: np.ndarray) -> dict[int, int]:
+    """Finds the stems among the channels; returns the index of each one's mix.
 
     If channel 0 is the sum of a microphone on channel 1 and the system's audio on channel 2, the
     result is {1: 0, 2: 0}: most of each stem's energy is in the mix too, but not the reverse.
-    """
-    num_channels = samples.shape[1]
-    # shared[mix, stem] is the stem's energy in the seconds in which the mix contains it.
-    shared, totals = np.zeros((num_channels, num_channels)), np.zeros(num_channels)
-    for second, _ in excerpts.regroup([samples], sample_rate, 0):
-        energies = channel_choice.sum_energies(second)
-        totals += energies
-        for mix in range(num_channels):
-            is_alike = channel_choice.correlate(second, mix, sample_rate) > _MIN_MIXED_CORRELATION
-            # A much quieter channel has only an echo of the stem, and is no mix of it.
-            is_mix_loud_enough = energies[mix] >= _MIN_MIXED_POWER * energies
-            shared[mix] += energies * is_alike * is_mix_loud_enough
-    shared_fractions = shared / np.maximum(totals, 1e-20)  # [mix, stem]
 
+    Args:
+        shared_fractions: ``[mix, stem]``, the fraction of a channel's energy that lies in the
+            seconds in which another one contains it.
+    """
     # contains[mix, stem]: the mix has most of the stem, and more of it than the other way round.
     contains = (shared_fractions > _MIN_STEM_SHARE) & (shared_fractions > shared_fractions.T)
     # Stems are muted, so none may serve as a mix; otherwise a cycle could mute all audio.

@@ -53,6 +53,34 @@ def test_the_sources_of_a_mix_are_muted(prompt, mix_at):
     assert not np.any([*found.values()])
 
 
+@pytest.mark.parametrize(
+    ("host_from", "guest_from", "num_channels"),
+    [
+        (1, 65, 1),
+        *(
+            pytest.param(*x, marks=pytest.mark.release)
+            for x in [(1, 59, 1), (1, 125, 2), (62, 70, 2)]
+        ),
+    ],
+)
+def test_a_guest_who_joins_late_is_left_in_one_channel(prompt, host_from, guest_from, num_channels):
+    words = prompt("agent-pass")[:24_000], prompt("demo-congrats")[:24_000]
+    starts = 8000 * host_from, 8000 * guest_from
+    host, guest = (
+        np.pad(samples, (start, starts[1] + 8000 - start))
+        for samples, start in zip(words, starts, strict=True)
+    )
+    found = find_distinct(*([track] * num_channels for track in (host + guest, host, guest)))
+    np.testing.assert_allclose(found.pop(1), host + guest, atol=1e-6)
+    assert not np.any([*found.values()])
+
+
+def test_a_side_of_a_call_that_begins_late_is_kept(prompt):
+    first, second = prompt("agent-pass")[:24_000], prompt("demo-congrats")[:24_000]
+    near, far = np.pad(first, (0, 8000 * 62)), np.pad(second, (8000 * 62, 0))
+    assert_channels(find_distinct([near], [far]), {1: near, 2: far})
+
+
 def test_a_side_that_echoes_the_other_is_no_mix(talkers):
     far, near = talkers
     found = find_distinct([far], [near + 0.2 * late_copy(far)])
