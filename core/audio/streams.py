@@ -10,6 +10,7 @@ import pathlib
 from collections.abc import Sequence
 
 from ..guards import texts, user_warnings
+from . import language_tags
 
 _REMEMBERED_FILES = 1024  # bounds the memory; the rows of one file are usually neighbors
 
@@ -43,12 +44,18 @@ def find_alternatives(tracks: Sequence[Labels]) -> dict[int, str]:
             continue
         if track.role is not None:
             alternatives[number] = track.role
-        elif track.language and main.language and track.language != main.language:
+        elif _differ_in_language(track, main):
             alternatives[number] = f"language {track.language}"
         # Players choose a track with a role, such as a dub, so ordinary audio is another version.
         elif main.role is not None:
             alternatives[number] = f"not the default {main.role}"
     return alternatives
+
+
+def _differ_in_language(first: Labels, second: Labels) -> bool:
+    if first.language is None or second.language is None:
+        return False
+    return not language_tags.are_same(first.language, second.language)
 
 
 def log_alternatives(path: pathlib.Path, alternatives: dict[int, str]) -> None:

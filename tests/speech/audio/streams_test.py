@@ -142,9 +142,15 @@ def test_other_versions_are_left_out_and_named(tmp_path, name, labels, kept, not
     assert len(tracks.stream_all(path, 8000, audio_stream=2 - kept)) == 1
 
 
-@pytest.mark.parametrize("languages", [("eng", "eng"), ("und", "eng"), ("eng", "und")])
-def test_labels_that_show_no_other_version_keep_both_sides(tmp_path, languages):
-    path = write_interview(tmp_path / "a.mp4", LANGUAGES.format(*languages))
+@pytest.mark.parametrize(
+    ("name", "languages"),
+    [
+        *(("a.mp4", pair) for pair in [("eng", "eng"), ("und", "eng"), ("eng", "und")]),
+        *(("a.mkv", pair) for pair in [("eng", "en"), ("ger", "deu"), ("en-US", "eng")]),
+    ],
+)
+def test_labels_that_show_no_other_version_keep_both_sides(tmp_path, name, languages):
+    path = write_interview(tmp_path / name, LANGUAGES.format(*languages))
     with logs.logs_nothing():
         assert len(tracks.stream_all(path, 8000)) == 2
 
