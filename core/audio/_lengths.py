@@ -50,6 +50,19 @@ def find_wave_data(file: BinaryIO) -> tuple[int, int, int]:
     return 0, 0, 0
 
 
+def lacks_caf_size(file: BinaryIO) -> bool:
+    """Whether a CAF file declares the size of its audio as unknown, as a writer to a pipe must."""
+    file_size = file.seek(0, os.SEEK_END)
+    file.seek(8)  # after the signature, the version and the flags
+    # The rest is a sequence of chunks, each with a 4-byte name and an 8-byte size.
+    while len(chunk_header := file.read(12)) == 12:
+        name, size = struct.unpack(">4sq", chunk_header)
+        if name == b"data" or not 0 <= size <= file_size:
+            return (name, size) == (b"data", -1)
+        file.seek(size, os.SEEK_CUR)
+    return False
+
+
 def fill_in(source: BinaryIO, span: range) -> list[range | bytes]:
     """Repairs a WAV or RF64 header whose length was left at 0, without changing the file.
 

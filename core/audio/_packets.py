@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
 from ..guards import extras
+from . import _lengths
 
 with extras.needed("speech"):
     import av
@@ -44,6 +45,9 @@ def decode(
     elif container.duration and container.duration_estimation_method == "stream":
         declared = container.duration / av.time_base  # of the longest stream
 
+    # CAF from a pipe declares no size, so its last packet has whatever bytes are left.
+    is_open_ended = container.format.name == "caf" and _lengths.lacks_caf_size(file)
+
     end, previous = 0.0, {}  # in seconds; the last timestamp of each stream
     last = None  # of the packets
     for packet in demux(container, faults):
@@ -55,7 +59,7 @@ def decode(
         if packet.stream is not stream:
             watch(packet)
             continue
-        if packet.is_corrupt:
+        if packet.is_corrupt and not is_open_ended:
             faults.append("a packet is incomplete")
         _keep_length(container, packet)
         try:

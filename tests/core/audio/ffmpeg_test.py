@@ -3,6 +3,7 @@
 import io
 import socket
 import sys
+import types
 import warnings
 
 import av
@@ -15,7 +16,7 @@ from gossamer.core.guards import extras
 from gossamer.speech import audio
 
 from ... import logs
-from .media import ffmpeg, needs_ffmpeg, write_joined_clips
+from .media import encode, ffmpeg, needs_ffmpeg, write_joined_clips
 
 TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(8000) / 8000)
 
@@ -257,3 +258,28 @@ def test_the_tracks_of_joined_files_go_on(tmp_path):
     path.write_bytes(2 * path.read_bytes())
     first, second = (np.concatenate([*blocks])[:, 0] for blocks in tracks.stream_all(path, 8000))
     np.testing.assert_allclose([first, second], np.tile(TONE, (2, 2)), atol=1e-4)  # of 16 bits
+
+
+def write_caf(codec, *, to_pipe):
+    content = io.BytesIO()
+    file = types.SimpleNamespace(write=content.write) if to_pipe else content
+    with av.open(file, "w", format="caf") as container:
+        encode(container, container.add_stream(codec, rate=8000, layout="mono"), TONE)
+    return content.getvalue()
+
+
+@pytest.mark.parametrize("codec", ["pcm_s16le", "pcm_mulaw", "adpcm_ima_qt"])
+def test_caf_from_a_pipe_is_complete(tmp_path, codec):
+    piped, plain = tmp_path / "piped.caf", tmp_path / "plain.caf"
+    piped.write_bytes(write_caf(codec, to_pipe=True))
+    plain.write_bytes(write_caf(codec, to_pipe=False))
+    assert b"data" + b"\xff" * 8 in piped.read_bytes()  # the size that means unknown
+    np.testing.assert_array_equal(audio.read(piped, 8000), audio.read(plain, 8000))
+
+
+@pytest.mark.parametrize("codec", ["pcm_s16le", "adpcm_ima_qt"])
+def test_caf_that_lacks_declared_bytes_is_cut_off(tmp_path, codec):
+    content = write_caf(codec, to_pipe=False)
+    (tmp_path / "cut.caf").write_bytes(content[: len(content) // 3])
+    with pytest.warns(UserWarning, match="cut off"):
+        audio.read(tmp_path / "cut.caf", 8000)
