@@ -13,7 +13,7 @@ from typing import BinaryIO
 import numpy as np
 
 from ..guards import extras, limits, paths, texts, user_warnings
-from . import _packets, _timeline, lost_sound
+from . import _packets, _timeline, headerless, lost_sound
 from .blocks import MOST_FRAMES, AudioError, Part, check_rate
 from .file_bytes import Spliced
 from .streams import Labels
@@ -57,12 +57,17 @@ class Media:
         seconds: the duration that the file claims, if any.
 
     Raises:
-        AudioError: if FFmpeg does not know the format, or it is a playlist.
+        AudioError: if FFmpeg does not know the format or its sample rate, or it is a playlist.
     """
 
     def __init__(self, path: pathlib.Path, source: BinaryIO, span: range, *, is_upload: bool):
         self._path, self._source, self._span, self._is_upload = path, source, span, is_upload
         with self._open() as container:
+            if (name := container.format.name) in headerless.WITHOUT_RATE:
+                raise self._unreadable(
+                    "it has no header that tells its sample rate; convert it, as by "
+                    f"`ffmpeg -f {name} -sample_rate 16000 -i FILE out.flac`"
+                )
             self.labels = [_read_labels(stream) for stream in container.streams.audio]
             is_default = [labels.is_default for labels in self.labels]
             self.num_streams = len(self.labels)

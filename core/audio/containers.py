@@ -28,7 +28,7 @@ import numpy as np
 
 from ..guards import extras, user_warnings
 from ..guards.paths import as_bytes
-from . import _lengths, joined_files, lost_sound, mp3, ogg_chains, sphere, streams
+from . import _lengths, headerless, joined_files, lost_sound, mp3, ogg_chains, sphere, streams
 from .blocks import (
     MOST_FRAMES,
     AudioError,
@@ -82,8 +82,10 @@ def open_audio(
         file = None
         try:
             source = stack.enter_context(path.open("rb"))
-            # Only FFmpeg can select a later stream.
-            if audio_stream in (None, 1):
+            is_first_stream = audio_stream in (None, 1)  # Only FFmpeg can select a later one.
+            if is_first_stream and headerless.is_g711(path):
+                file = stack.enter_context(headerless.open_g711(path))
+            elif is_first_stream:
                 open_file = _open_to_the_end if whole else _open_like_release_0_6
                 with contextlib.suppress(soundfile.LibsndfileError):  # FFmpeg may know the format
                     file = open_file(path, source, stack)
@@ -121,6 +123,8 @@ def needs_ffmpeg(path: pathlib.Path) -> bool:
             head = skip_tags(source).read(joined_files.SIGNATURE_BYTES)
             # libsndfile reads the formats with these signatures, Ogg, and MP3 (tested below).
             if joined_files.find_signature(head) or head.startswith(ogg_chains.MARK):
+                return False
+            if headerless.is_g711(path):
                 return False
             source.seek(0)
             return not (path.suffix.lower() == ".mp3" or mp3.is_at_start(source))

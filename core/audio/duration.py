@@ -7,7 +7,7 @@ import pathlib
 
 from ..guards import extras
 from ..guards.paths import as_bytes
-from . import _lengths, containers, mp3
+from . import _lengths, containers, headerless, mp3
 from .blocks import MOST_FRAMES, AudioError
 
 with extras.needed("speech"):
@@ -19,6 +19,9 @@ def estimate_seconds(path: pathlib.Path, *, is_upload: bool = False) -> float | 
     if not path.is_file():
         return None
     try:
+        if headerless.is_g711(path):
+            with headerless.open_g711(path) as file:
+                return file.frames / file.samplerate or None
         with path.open("rb") as source:
             if mp3.is_at_start(source):  # Its header may be missing, or cover one stream only.
                 return sum(stream.seconds for stream in mp3.find_layout(path).streams) or None
@@ -37,6 +40,8 @@ def find_sure_seconds(path: pathlib.Path) -> float | None:
     if not path.is_file() or containers.may_end_early(path) or containers.needs_ffmpeg(path):
         return None
     try:
+        if headerless.is_g711(path):  # It has no header to trust.
+            return None
         with path.open("rb") as source, soundfile.SoundFile(as_bytes(path)) as file:
             has_length = 0 < file.frames < MOST_FRAMES
             is_complete = has_length and not _lengths.describe_cut(path, source, file)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from ..guards import limits, user_warnings
-from . import containers, mp3, ogg_chains, reading, streams
+from . import containers, headerless, mp3, ogg_chains, reading, streams
 from .blocks import AudioError
 
 # The first bytes of formats with only one track, which FFmpeg need not open.
@@ -93,7 +93,7 @@ def _count(path: pathlib.Path, *, is_upload: bool) -> int:
             return ogg_chains.count_audio_streams(file)
         if head.startswith(_SINGLE_TRACK_MARKS) or head[_WAVE_MARK] == b"WAVE":
             return 1
-        if mp3.is_at_start(file):
+        if mp3.is_at_start(file) or headerless.is_g711(path):
             return 1
     headers = containers.read_headers(path, is_upload=is_upload)
     return max((header.num_streams for header in headers), default=0)
