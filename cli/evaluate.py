@@ -66,7 +66,8 @@ class Arguments(ModelOptions):
     split: Literal["test", "dev", "train"] = "test"
     """Split of the recordings to score. Only the test split rewrites a run's report."""
     vad: bool = True
-    """Use voice activity detection, as `gossamer transcribe` does."""
+    """Use voice activity detection, as `gossamer transcribe` does. A transducer uses it only for
+    rows that are too long to be decoded whole."""
     sclite: Path | None = None
     """Folder to write references (.stm) and time-marked hypotheses (.ctm) to, for NIST's sclite.
     Also prints the error rate of each subset, such as SWB and CH in Hub5'00."""
@@ -345,6 +346,7 @@ def _tune(arguments: Arguments, config: "SpeechConfig", corpus: "Corpus") -> dic
     from ..speech.decoding import fusion
     from ..speech.graphs import spelling
     from ..speech.jobs import evaluation
+    from ..speech.pipeline import transducer
     from ..speech.recognizers import families
     from ..speech.training import training_data
     from ..speech.transcript import join_pieces
@@ -356,10 +358,15 @@ def _tune(arguments: Arguments, config: "SpeechConfig", corpus: "Corpus") -> dic
         path = bundled.shipped_file(arguments.run)
     transcriber = families.add_language_models(families.open_transcriber(path), arguments)
     written = training_data.find_numerals(config, corpus.dev)
+    families.stay_on_host("`--tune` tries its weights in NumPy")
+    max_row_samples = transducer.find_max_row_seconds(transcriber) * transcriber.sample_rate
 
     def encode(utterance: "Utterance") -> list[Any]:
         waveform, longest = utterance.waveform, transcriber.longest_seconds
-        (moments,) = corpus.dev.moments_of([utterance]) or [None]
+        of_sides = corpus.dev.moments_of([utterance]) if transcriber.normalizes_by_side else None
+        (moments,) = of_sides or [None]
+        if len(waveform) <= max_row_samples:
+            return [transcriber.encode(waveform, moments)]
         cuts = pauses.cut(waveform, transcriber.sample_rate, max_seconds=longest)
         return [transcriber.encode(waveform[a:b], moments) for a, b in itertools.pairwise(cuts)]
 

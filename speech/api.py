@@ -282,7 +282,10 @@ class SpeechRecognizer:
     def evaluate(
         self, utterances: Sequence["Utterance"], *, report: str | os.PathLike[str] | None = None
     ) -> "WordErrorRate":
-        """Transcribes a split of a corpus as `transcribe` does, and scores it against its texts.
+        """Transcribes a split of a corpus, and scores it against its texts.
+
+        A transducer decodes each row of up to two minutes whole, as for published error rates (30 s
+        on a frozen encoder). Longer rows, and those of other models, are cut as in `transcribe`.
 
         Case and punctuation do not count. For Parakeet and Whisper, which write numerals, use
         ``gossamer evaluate``. A transducer runs on the GPU or TPU, if JAX has one.

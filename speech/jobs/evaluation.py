@@ -49,12 +49,12 @@ def evaluate_engine(
     timed: bool = True,
     written: Mapping[int, str] | None = None,
 ) -> Evaluation:
-    """Transcribes recordings as `gossamer transcribe` does, and scores them against their texts.
+    """Transcribes recordings, and scores them against their texts.
 
     Args:
         engine: the recognizer with its search, as `families.open_model` returns it.
         utterances: recordings with texts.
-        vad: whether the voice activity detector is on, as it is by default in `transcribe`.
+        vad: whether the voice activity detector is on for rows beyond `Engine.max_row_seconds`.
         timed: see `evaluate_reader`.
         written: see `evaluate_reader`.
     """
@@ -93,7 +93,7 @@ def transcribe(
         engine: the recognizer with its search.
         utterances: recordings at any sample rate.
         moments: of each utterance's side, for a model that normalizes by sides; see `Utterances`.
-        vad: whether the voice activity detector is on.
+        vad: see `evaluate_engine`.
         nbest: the most transcripts of an utterance.
     """
     waveforms = [_resample(utterance, engine.sample_rate) for utterance in utterances]

@@ -116,6 +116,8 @@ class Engine:
         review: is given the final words of each piece of speech, and may warn of them.
         measure_side: given all speech of a channel, returns the moments by which the features of
             its pieces are normalized. None if each piece is normalized alone.
+        max_row_seconds: a row of a test set that is no longer is decoded as one piece, without
+            voice activity detection. With 0, rows are cut like any other recording.
         open_batched: returns an engine with the same transcripts that is faster on many
             recordings, though it compiles first; or None if this one is as good.
     """
@@ -139,6 +141,7 @@ class Engine:
     sure_confidence: float = 0.0
     review: Callable[[Sequence[Word]], object] = lambda words: None
     measure_side: Callable[[Iterable[np.ndarray]], np.ndarray | None] | None = None
+    max_row_seconds: float = 0.0
     open_batched: Callable[[], "Engine | None"] = lambda: None
 
     def for_many_recordings(self) -> "Engine":

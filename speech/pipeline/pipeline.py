@@ -165,14 +165,19 @@ class Pipeline:
     def read_whole(
         self, waveforms: Iterable[np.ndarray], moments: Sequence[np.ndarray | None] | None = None
     ) -> list[Result]:
-        """Transcribes waveforms ``[samples]`` of any length, and returns one result for each.
+        """Transcribes the rows ``[samples]`` of a test set, and returns one result for each.
 
-        `moments` are those of each waveform's side, if they are known; see `read`.
+        Only a row beyond the engine's `max_row_seconds` is cut, as a recording is. `moments` are
+        those of each waveform's side, if they are known; see `read`.
         """
 
         def open_waveform(index: int, waveform: np.ndarray) -> Iterator[Result]:
             self._latest.clear()  # `read` adds the new channels, for `_prefetch_recordings`
-            return self.read([waveform], moments=None if moments is None else moments[index])
+            of_side = None if moments is None else moments[index]
+            if len(waveform) > self._engine.max_row_seconds * self.sample_rate:
+                return self.read([waveform], moments=of_side)
+            uncut = _seams.Cut(0, waveform, own_samples=len(waveform))
+            return self._read_cuts([(0, uncut)], 1, None, of_side)
 
         channels = self._prefetch_recordings(itertools.starmap(open_waveform, enumerate(waveforms)))
         return [join_results(list(results), self._nbest) for results in channels]
@@ -205,8 +210,6 @@ class Pipeline:
         An engine that normalizes by sides gets `moments`, or else those of the channel's speech.
         The first result is empty, so that formats also learn of a channel without speech.
         """
-        # Each channel gets its own context, where the engine records e.g. the detected language.
-        context = dataclasses.replace(self._context)
         # Each utterance is the index of its first sample, and its blocks of samples.
         if self._vad:
             # `activity` collects the spans of speech and loud audio, as the utterances are read.
@@ -221,6 +224,18 @@ class Pipeline:
             for first_sample, samples in utterances
             for cut in self._cut(samples)
         )
+        return self._read_cuts(cuts, channel, activity, moments)
+
+    def _read_cuts(
+        self,
+        cuts: Iterable[tuple[int, _seams.Cut]],
+        channel: int,
+        activity: voice_activity.Activity | None,
+        moments: np.ndarray | None,
+    ) -> Iterator[Result]:
+        """Does the work of `read` on a channel's pieces, each with its utterance's first sample."""
+        # Each channel gets its own context, where the engine records e.g. the detected language.
+        context = dataclasses.replace(self._context)
         if self._engine.measure_side is None:
             moments = None  # a corpus may have them, though the model was trained without
         elif moments is None:

@@ -7,6 +7,7 @@ decodes in one pass. A *side* is one channel, over which some models normalize t
 import dataclasses
 from collections.abc import Sequence
 
+from ..runtime.transcriber.numpy_front_end import FrontEnd
 from ..runtime.transcriber.numpy_greedy import Hypothesis
 from ..runtime.transcriber.transcriber import Search, Transcriber
 from ..transcript import join_words
@@ -15,6 +16,11 @@ from .terminal import Follower
 
 # Pieces that are searched together. Twice as many are hardly faster, and delay the first result.
 BATCH_SIZE = 32
+# Published error rates are of whole utterances. This holds those of the usual corpora, such as the
+# 35 s of LibriSpeech, and keeps the attention of a user's encoder within a device's memory.
+_MAX_ROW_SECONDS = 120.0
+# A frozen encoder is Whisper's, which fails beyond its window: on rows of 50 s the WER doubles.
+_MAX_ROW_SECONDS_OF_WHISPER = 30.0
 
 
 def make_engine(transcriber: Transcriber, search: Search) -> Engine:
@@ -50,7 +56,14 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
         start_stream=start_stream if transcriber.is_streaming else None,
         frame_seconds=transcriber.manifest["frame_seconds"],
         measure_side=transcriber.measure_side if transcriber.normalizes_by_side else None,
+        max_row_seconds=find_max_row_seconds(transcriber),
     )
+
+
+def find_max_row_seconds(transcriber: Transcriber) -> float:
+    """Returns the length of the longest row of a test set that a transducer decodes whole."""
+    has_log_mel = isinstance(transcriber.front_end, FrontEnd)
+    return _MAX_ROW_SECONDS if has_log_mel else _MAX_ROW_SECONDS_OF_WHISPER
 
 
 def make_result(

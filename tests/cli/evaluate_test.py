@@ -42,12 +42,13 @@ def evaluate(capsys, *words):
 
 @pytest.mark.release
 @pytest.mark.parametrize(
-    ("model", "options"), [("prompts", []), ("prompts", ["--no-vad"]), ("hybrid", [])]
+    ("model", "options"), [("prompts", []), ("hybrid", ["--no-vad"]), ("hybrid", [])]
 )
 def test_the_words_are_those_of_transcribe(model, options, files, tmp_path, capsys):
     heard = {}
+    like_evaluate = ["--no-vad"] if model == "prompts" else options  # a transducer's rows are whole
     for path in files["dev"]:
-        assert main(["transcribe", "--model", model, *options, str(path)]) == 0
+        assert main(["transcribe", "--model", model, *like_evaluate, str(path)]) == 0
         heard[path] = " ".join(capsys.readouterr().out.split())
     data = "--data", write_manifest(tmp_path, files, heard)
     errors, told = evaluate(capsys, model, *data, "--split", "dev", *options)

@@ -13,6 +13,7 @@ from typing import Any
 from ...config import default_model, packed_module
 from ...pipeline.engine import Engine
 from . import _hybrid, _parakeet, _transducer, _whisper
+from ._test_sets import stay_on_host as stay_on_host
 from ._transducer import add_language_models as add_language_models
 from ._transducer import make_search as make_search
 from ._transducer import open_transcriber as open_transcriber

@@ -47,8 +47,8 @@ METHODS = "encode", "initial_state", "predict_step", "join"
 Apply = Callable[..., Any]
 """``apply(params, *inputs, method=name)`` calls a method of the module, as Linen's `apply` does."""
 
-# Lengths are padded to this times a power of two: three shapes cover a piece of 12 s, and each is a
-# multiple of any subsampling up to 32.
+# Lengths are padded to this times a power of two: three shapes cover 12 s and five 51 s, and each
+# is a multiple of any subsampling up to 32.
 _MIN_FRAMES = 160
 # One shape then serves greedy search, and beams up to that width.
 _MIN_ROWS = numpy_greedy.LOOKAHEAD

@@ -3,9 +3,11 @@ import dataclasses
 import numpy as np
 import pytest
 
+from gossamer import speech
 from gossamer.speech.corpora.corpus import Utterance, Utterances
 from gossamer.speech.jobs import evaluation
 from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 from gossamer.speech.transcript import Transcript
 
 HEARD = {1: "one two three four", 2: "five six seven eight", 3: "nine"}
@@ -88,3 +90,39 @@ def test_each_utterance_reaches_the_engine_at_its_rate_with_the_moments_of_its_s
     with_sides = dataclasses.replace(utterances, moments={"u1": 7, "u2": 7, "u3": 9})
     evaluation.evaluate_engine(engine, with_sides, vad=False)
     assert seen == [(16000, 7), (16000, 7), (16000, 9)]
+
+
+def test_a_model_that_normalizes_each_recording_gets_no_moments(utterances):
+    def transcribe(pieces, nbest):
+        assert [piece.moments for piece in pieces] == [None]
+        return [hear(pieces[0].waveform, nbest)]
+
+    with_sides = dataclasses.replace(utterances, moments={"u1": 7, "u2": 7, "u3": 9})
+    result = evaluation.evaluate_engine(Engine(8000, 12.0, transcribe), with_sides, vad=False)
+    assert [heard.text for heard in result.transcripts] == list(HEARD.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("model", "limit", "longest_piece"), [("prompts", 120, 12), ("english-transducer", 30, 20)]
+)
+def test_a_transducer_gets_rows_whole_up_to_a_limit(
+    model, limit, longest_piece, prompt, monkeypatch
+):
+    def encode_all(transcriber, waveforms, moments):
+        batches.append([len(waveform) / 8000 for waveform in waveforms])
+        return [np.zeros((0, transcriber.manifest["joiner_size"]), np.float32) for _ in waveforms]
+
+    def make_row(seconds):
+        with_pause = np.pad(prompt("agent-pass"), (0, 3 * 8000))  # at which the detector would cut
+        return Utterance(str(seconds), "text", np.resize(with_pause, seconds * 8000), 8000)
+
+    batches = []
+    monkeypatch.setattr(Transcriber, "encode_all", encode_all)
+    speech.load(model, beam=1).evaluate([make_row(15), make_row(limit)])
+    assert batches == [[15, limit]]
+    batches.clear()
+    speech.load(model, beam=1, vad=False).evaluate([make_row(limit + 1)])
+    (pieces,) = batches
+    assert max(pieces) <= longest_piece
+    assert sum(pieces) == pytest.approx(limit + 1)

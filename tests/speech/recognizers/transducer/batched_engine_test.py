@@ -14,6 +14,7 @@ from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.decoding import language_model
 from gossamer.speech.graphs import arpa, ngram
 from gossamer.speech.networks.calibration import draw_variables
+from gossamer.speech.pipeline.pipeline import Pipeline
 from gossamer.speech.recognizers.families import _test_sets
 from gossamer.speech.recognizers.transducer import batched_engine, module_transducer, recognizer
 from gossamer.speech.runtime.numpy_layers import ArrayNetwork
@@ -123,8 +124,16 @@ def test_fusion(accelerator, save, waveforms, language_models, external, source)
 @pytest.mark.release
 def test_long_recordings_and_those_at_the_edge_of_a_shape(accelerator, save, noise):
     waveforms = [noise(40), noise(4)[:LONGEST], noise(4, 1)[: LONGEST + 1]]
-    together = compare_with_numpy(speech.load(save(), vad=False), waveforms)
+    loaded = speech.load(save(), vad=False)
+    together = compare_with_numpy(loaded, waveforms)
     assert together[0].words[-1].end > 30
+    # As rows of a test set they are not cut, and the first needs the search's second shape.
+    found, expected = (
+        Pipeline(engine).read_whole(waveforms)
+        for engine in (loaded.engine.for_many_recordings(), loaded.engine)
+    )
+    assert [x.transcripts[0].labels for x in found] == [x.transcripts[0].labels for x in expected]
+    assert found[0].words[-1].end > 30
 
 
 @pytest.mark.release
