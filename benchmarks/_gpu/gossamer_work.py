@@ -129,7 +129,7 @@ def gpt(
     length: int,
     method: str = "adamw",
     dtype: str = "bfloat16",
-    **sizes: int,
+    **sizes: Any,
 ) -> Program:
     """A training step of a GPT, of 168 million weights at the large size."""
     plain = Gpt(**sizes, dtype=jnp.dtype(dtype), attend=_choose_attention(device, dtype))
@@ -288,7 +288,7 @@ def _draw_pair(width: int, hidden: int, dtype: str) -> dict[str, Any]:
     up, down = jax.random.normal(jax.random.key(0), (2, width, hidden))
     # The second is no transpose of the first, so a row keeps its magnitude through many pairs.
     pair = {"up": up / width**0.5, "down": down.reshape(hidden, width) / hidden**0.5}
-    pair = optax.tree.cast(pair, jnp.bfloat16)
+    pair = {name: x.astype(jnp.bfloat16) for name, x in pair.items()}
     packed = round_all(_apply_pair, pair, pair["down"][:1])
     restore = gossamer.deployed(functools.partial(optax.tree.cast, dtype=dtype))
     return packed if dtype == "int4" else restore(packed)

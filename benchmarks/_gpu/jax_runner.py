@@ -30,8 +30,11 @@ def prepare(case: Case) -> Work:
         state, outputs = compiled(jax.jit(program.init)(*inputs), *inputs)
     results = program.read(state, outputs, *on_host)
     samples = {name: sample(jax.tree.leaves(x)) for name, x in results.items()}
-    if gpu := next((x for x in gpus.BY_NAME.values() if x.name == device.device_kind), None):
-        figures["counted"] = counts.count(compiled, gpu)
+
+    def count_if_known() -> dict[str, Any]:
+        gpu = next((x for x in gpus.BY_NAME.values() if x.name == device.device_kind), None)
+        is_countable = ROWS[case.row].is_countable
+        return {"counted": counts.count(compiled, gpu)} if gpu and is_countable else {}
 
     def run(calls: int) -> None:
         nonlocal state, outputs
@@ -39,7 +42,7 @@ def prepare(case: Case) -> Work:
             state, outputs = compiled(state, *inputs)
         jax.block_until_ready((state, outputs))
 
-    return Work(run, lambda: _profile(run, device), samples, figures)
+    return Work(run, lambda: _profile(run, device), samples, figures, count_if_known)
 
 
 def count(case: Case, gpu: str) -> dict[str, Any]:

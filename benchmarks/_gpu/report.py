@@ -124,8 +124,10 @@ def format_tables(record: Record) -> str:
     if sizes:
         kind = "counted" if record["is_counted"] else "measured"
         head = [f"{sizes[-1].capitalize()} size", f"Launches, {kind}", "Time, counted, ms"]
-        head += ["Memory, GB", "Compilation, measured, CPU s", "Distance from float32, measured"]
-        tables.append(_format_table(head, _list_details(record, sizes[-1])))
+        head += ["Memory, counted, GB", "Compilation, measured, CPU s"]
+        head += [] if record["is_counted"] else ["Distance from float32, measured"]
+        details = [line[: len(head)] for line in _list_details(record, sizes[-1])]
+        tables.append(_format_table(head, details))
     return "\n\n".join(tables)
 
 
@@ -143,7 +145,8 @@ def _list_comparisons(record: Record, sizes: Sequence[str]) -> Iterator[list[str
     for name, row in ROWS.items():
         for comparison in row.comparisons:
             cells = [x for size in sizes for x in _compare(record, name, size, comparison)]
-            if any(cells[::3]):
+            # A count has no PyTorch beside it, and its own time stands among the details.
+            if any(cells[2::3] if record["is_counted"] else cells[::3]):
                 title = ", ".join(filter(None, [row.title, comparison.title]))
                 yield [title, comparison.baseline_title, *cells]
 
@@ -170,9 +173,7 @@ def _compare(record: Record, row: str, size: str, comparison: Comparison) -> lis
 
 
 def _estimate_ms(figures: dict[str, Any]) -> float | None:
-    """The counted time, which is unknown if the data decide how long a loop runs."""
-    counted = figures.get("counted")
-    return counted["with_launches_ms"] if counted and not counted["conditionals"] else None
+    return figures.get("counted", {}).get("with_launches_ms")
 
 
 def _list_details(record: Record, size: str) -> Iterator[list[str]]:

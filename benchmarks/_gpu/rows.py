@@ -49,6 +49,7 @@ class Row:
     contenders: tuple[Contender, ...]
     comparisons: tuple[Comparison, ...]
     compiles_long: bool = False  # then each of our contenders gets a process of its own
+    is_countable: bool = True  # not if the data decide how long its loops run
 
 
 _TORCH, _TORCHAUDIO = ("torch",), ("torch", "torchaudio")
@@ -125,7 +126,9 @@ def _search_row() -> Row:
         Comparison("beam 16, two language models", ("encoder", "fusion"), "real time", ()),
         Comparison("beam 16", ("encoder", "beam"), "greedy", ("encoder", "greedy")),
     )
-    return Row("decoding", sizes, tuple(contenders), comparisons, compiles_long=True)
+    return Row(
+        "decoding", sizes, tuple(contenders), comparisons, compiles_long=True, is_countable=False
+    )
 
 
 def _matmul_row() -> Row:

@@ -73,7 +73,7 @@ def run(
                 _answer(connection)
             elif event == "done":
                 workers[connection].cases.pop(0)
-            else:
+            elif event != "timed":
                 worker = workers.pop(connection)
                 _end(worker)
                 if worker.cases:

@@ -4,7 +4,8 @@ It sends ``(event, key, payload)`` to the scheduler. The events are
 
     "found"    the payload has figures of the case, or samples of its results, or its error
     "ready"    it waits for an answer, which begins its turn
-    "done"     the case is over, and so is any turn
+    "timed"    its turn is over
+    "done"     the case is over, and so is a turn that an error has cut short
 """
 
 import collections
@@ -60,6 +61,8 @@ def _measure(connection: Connection, case: Case) -> None:
     connection.recv()
     connection.send(("found", case.key, _time(work.run)))  # first, since a profiler may crash
     connection.send(("found", case.key, summarize_kernels(work.profile())))
+    connection.send(("timed", case.key, {}))
+    connection.send(("found", case.key, work.count()))
 
 
 def _time(run: Callable[[int], None]) -> dict[str, float]:

@@ -69,7 +69,8 @@ def list_jobs(rows: Sequence[str], sizes: Sequence[str], is_counted: bool) -> li
         for name in rows:
             for contender in ROWS[name].contenders:
                 is_pytorch = "torch" in contender.packages
-                if is_counted and (is_pytorch or contender.reference is None):
+                is_timed = contender.reference is not None
+                if is_counted and not (ROWS[name].is_countable and is_timed and not is_pytorch):
                     continue
                 if all(map(importlib.util.find_spec, contender.packages)):
                     is_alone = ROWS[name].compiles_long and not is_pytorch
@@ -104,6 +105,7 @@ def main(words: Sequence[str] | None = None) -> None:
         return
     os.environ["JAX_ENABLE_COMPILATION_CACHE"] = "false"  # It would hide the time of compilation.
     if is_counted:
+        print(f"JAX finds no accelerator, so the rows are counted for the {options.gpu}.")
         os.environ["JAX_PLATFORMS"] = "cpu"  # The workers need not look for a GPU again.
 
     now = datetime.datetime.now(datetime.UTC)
