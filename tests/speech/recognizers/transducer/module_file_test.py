@@ -136,6 +136,9 @@ def assert_finds_what_jax_does(recognizer, make_model, corpus, frame_seconds=0.0
     first_frame = expected.frames[0, 0, len(text) - len(text.lstrip())]
     assert found.words[0].start == pytest.approx(frame_seconds * int(first_frame))
     assert found.words[0].confidence > 0
+    (batched,) = recognizer.transcribe_all([WAVEFORM], 8000, nbest=3)  # with the search in JAX
+    assert [word[:3] for word in batched.words] == [word[:3] for word in found.words]
+    assert batched.alternatives[0].score == pytest.approx(expected.scores[0, 0], rel=5e-3)
 
 
 @pytest.mark.release
