@@ -44,7 +44,7 @@ def test_linen_gets_its_trained_statistics(tmp_path):
     tx = wrap(lambda params, x: module.apply(start | {"params": params}, x))
     state = tx.init(start["params"])
     trained = {"batch_stats": jax.tree.map(lambda x: x + 1, start["batch_stats"])}
-    with logs(match="batch statistics .*variables="):
+    with pytest.raises(ValueError, match=r"batch statistics.*variables="):
         gossamer.pack_model(tx, state, module=module)
     expected = module.apply(trained | {"params": gossamer.round_weights(tx, state)}, X)
     packed = gossamer.pack_model(tx, state, module=module, variables=trained)
