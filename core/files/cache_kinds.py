@@ -62,6 +62,6 @@ PREPARED = Kind(
     # tensorflow-datasets writes VERSION or CONFIG/VERSION, and a draft beside VERSION.
     rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json"
     # These are added to prepared recordings.
-    rf"|\d+\.\d+\.\d+/(side-moments\.npy|(fingerprints|(opened|rows)-{_DIGEST})\.json)",
+    rf"|\d+\.\d+\.\d+/(side-moments\.npy|(fingerprints|sample-hashes|(opened|rows)-{_DIGEST})\.json)",
 )
 KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, SOURCES, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED

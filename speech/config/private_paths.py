@@ -1,11 +1,12 @@
-"""Removes local paths from a model file that may be shared, and restores them in its run folder.
+"""Removes local paths and speakers from a model file that may be shared; its run folder has them.
 
-In a recognizer's file, and in an export, the corpus's path is replaced by a digest of its manifest.
-That digest identifies the manifest later, so it is read by the rules the model was trained with.
+A model recognizes its manifest by the record of its recordings. One from before release 0.12.0 has
+no record, and a digest of the manifest in place of its path, so it is read by the rules the model
+was trained with.
 What the model needs, a frozen encoder or a lexicon, keeps a relative path or its base name. Within
 its run folder, a model gets its paths back from `config.json`.
 
-To hide a path is to replace it by a placeholder: `HIDDEN`, for a corpus followed by the digest. A
+To hide a path is to replace it by a placeholder: `HIDDEN`, perhaps followed by that digest. A
 manifest is a file that lists recordings and their transcripts. `trunk` names a frozen encoder, and
 `start_from` the model from which a run was initialized.
 """
@@ -24,6 +25,7 @@ from .run import DataConfig, SpeechConfig
 
 HIDDEN = "(private)"  # the prefix of a placeholder for a path
 _BUNDLED_CORPUS = "prompts"
+_PUBLIC_FIELDS = "recordings", "segments", "by_samples"  # of each run in a record
 # Encodings that a manifest may have had at training time. Releases up to 0.10.0 read code pages.
 _EARLIER_ENCODINGS = "utf-8", "utf-8-sig", "utf-16", "cp1252", "cp1250", "cp1254"
 
@@ -73,8 +75,21 @@ def stands_for(hidden: str, name: str) -> bool:
 
 
 def hide_data(data: DataConfig) -> DataConfig:
-    """Returns data options without the path of their corpus."""
-    return dataclasses.replace(data, corpus=hide_corpus(data.corpus))
+    """Returns data options without the path of their corpus, and without its speakers."""
+    if not data.learned or data.corpus == _BUNDLED_CORPUS:
+        corpus = hide_corpus(data.corpus)
+    else:  # A digest would let someone who has the rest of the manifest try out speakers' names.
+        corpus = HIDDEN
+    return dataclasses.replace(data, corpus=corpus, learned=hide_speakers(data.learned))
+
+
+def hide_speakers(record: str) -> str:
+    """Returns a record of `corpora.learned` with only what it tells about recordings."""
+    runs = [
+        {field: run[field] for field in _PUBLIC_FIELDS if field in run}
+        for run in json.loads(record or "[]")
+    ]
+    return json.dumps(runs, separators=(",", ":")) if runs else ""
 
 
 def hide_transducer(config: SpeechConfig) -> SpeechConfig:

@@ -1,23 +1,21 @@
 """A model's record of its training data, which keeps that data out of its evaluation.
 
-A recording is identified by its content, so its row may be corrected, renamed, reordered or moved.
-A speaker is identified by a recording, or else by name.
+A recording is identified by its samples (see `fingerprints`), so its row may be corrected, renamed,
+reordered or moved. A speaker is identified by a recording, or else by name.
 
-The record is stored with the model, and reveals neither paths nor names. A plain hash of a name
-could be found by trying names, so names are hashed with a key that only the corpus's recordings
-unlock. This also keeps "speaker 1" of an unrelated corpus from being taken for the model's.
+Only a run folder keeps the speakers; `private_paths.hide_speakers` removes them for a model file.
+Their names are hashed with a key that only the corpus's recordings unlock, so that "speaker 1" of
+an unrelated corpus is not taken for the model's.
 
 A record is a JSON list with one `_Training` for each run, the earliest first. An empty string
 stands for a model that has none.
 
-A row is one utterance of a manifest. Learned means seen in a training split. A fingerprint is the
-hash of a recording's file, with the channel. To lock the key is to encrypt it with a fingerprint,
-so that only someone who has the recording can unlock it.
+A row is one utterance of a manifest. Learned means seen in a training split. To lock the key is to
+encrypt it with a fingerprint, so that only someone who has the recording can unlock it.
 """
 
 import bisect
 import collections
-import contextlib
 import dataclasses
 import functools
 import hashlib
@@ -29,40 +27,37 @@ from pathlib import Path
 
 import cattrs
 
-from ...core.files import whole_file
+from .fingerprints import hash_files, hash_head
 from .records import SPLITS, Row
 
-_HEAD_BYTES = 2**20  # of a file are hashed, with its size: a whole clip, or half a minute
 _DIGITS = 16  # of each hexadecimal digest and of the key; 64 bits do not collide by chance
 _MAX_KEY_COPIES = 256  # each locked by one recording; one for every recording doubles the size
-_CACHE = "fingerprints.json"  # in the folder of the prepared recordings
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Source:
     """Where the audio of a row comes from."""
 
-    fingerprint: str  # of the file's content and the channel; empty if the file has none
+    path: Path
+    channel: int
+    fingerprints: Sequence[str]  # of the file's channel; none if it cannot be read
     start: float  # s
     end: float  # s; infinite for the end of the file
     speaker: str  # empty if the manifest names none
     split: str  # of the row, in its manifest
 
-    @property
-    def recording(self) -> str:
-        """The recording's identifier in a record: a hash of its fingerprint."""
-        return _name_recording(self.fingerprint)
-
 
 @dataclasses.dataclass(frozen=True)
 class _Training:
-    """The splits of one training run."""
+    """The splits of one training run. A recording is named by the hash of a fingerprint."""
 
     recordings: dict[str, list[str]]  # by split: those that lay in it alone
     segments: dict[str, list[tuple[float, float | None, str]]]  # of the others: start, end, split
-    locked_keys: dict[str, str]  # by recording: the key of the speakers, locked by its fingerprint
-    trained_speakers: list[str]  # of the training split alone
-    shared_speakers: list[str]  # of the training split and another, as in a corpus of one voice
+    by_samples: bool = False  # False in a run of release 0.12.0, see `hash_head`
+    # By recording: the key of the speakers, locked by its fingerprint.
+    locked_keys: dict[str, str] = dataclasses.field(default_factory=dict)
+    trained_speakers: tuple[str, ...] = ()  # of the training split alone
+    shared_speakers: tuple[str, ...] = ()  # of it and another, as in a corpus of one voice
 
 
 def find_sources(
@@ -76,18 +71,21 @@ def find_sources(
         prepared: the folder of these rows' prepared recordings, which caches the fingerprints.
     """
     paths = list(dict.fromkeys(row.path for row in rows))
-    digests = dict(zip(paths, _digest_files(paths, prepared), strict=True))
-    return [
-        Source(
-            # An empty or unreadable file has an empty digest, and so an empty fingerprint.
-            fingerprint=digests[row.path] and f"{digests[row.path]}/{row.channel or 0}",
+    by_path = dict(zip(paths, hash_files(paths, prepared), strict=True))
+    sources = []
+    for row in rows:
+        channel, of_channels = row.channel or 0, by_path[row.path]
+        source = Source(
+            path=row.path,
+            channel=channel,
+            fingerprints=of_channels[channel] if channel < len(of_channels) else (),
             start=row.start or 0.0,
             end=math.inf if row.end is None else row.end,
             speaker=speakers.get(row.name, ""),
             split=row.split,
         )
-        for row in rows
-    ]
+        sources.append(source)
+    return sources
 
 
 def describe(sources: Sequence[Source]) -> str:
@@ -95,12 +93,14 @@ def describe(sources: Sequence[Source]) -> str:
 
     It lists the split of each hashed recording, and the hashed names of the training speakers.
     """
-    sources = [source for source in sources if source.fingerprint]
-    if not sources:
-        return ""
-    by_recording = collections.defaultdict(list)
+    by_recording, fingerprints = collections.defaultdict(list), {}
     for source in sources:
-        by_recording[source.recording].append(source)
+        for fingerprint in source.fingerprints:
+            recording = _name_recording(fingerprint)
+            by_recording[recording].append(source)
+            fingerprints[recording] = fingerprint
+    if not by_recording:
+        return ""
     # Sorted, so that the record does not tell the order of the manifest.
     by_recording = dict(sorted(by_recording.items()))
 
@@ -117,11 +117,10 @@ def describe(sources: Sequence[Source]) -> str:
 
     # Speakers' names are hashed with a secret key. The record holds only encrypted copies of it,
     # each of which one recording's fingerprint decrypts.
-    fingerprints = {recording: parts[0].fingerprint for recording, parts in by_recording.items()}
-    key = _hash("key", *fingerprints.values())
+    key = _hash("key", *(fingerprints[recording] for recording in by_recording))
     locked_keys = {
-        recording: _encrypt_or_decrypt(key, fingerprint)
-        for recording, fingerprint in itertools.islice(fingerprints.items(), _MAX_KEY_COPIES)
+        recording: _encrypt_or_decrypt(key, fingerprints[recording])
+        for recording in itertools.islice(by_recording, _MAX_KEY_COPIES)
     }
     speakers_and_splits = {(source.speaker, source.split) for source in sources if source.speaker}
     trained = {_hash(key, speaker) for speaker, split in speakers_and_splits if split == "train"}
@@ -129,15 +128,18 @@ def describe(sources: Sequence[Source]) -> str:
     run = _Training(
         recordings=recordings,
         segments=segments,
+        by_samples=True,
         locked_keys=locked_keys,
-        trained_speakers=sorted(trained - held_out),
-        shared_speakers=sorted(trained & held_out),
+        trained_speakers=tuple(sorted(trained - held_out)),
+        shared_speakers=tuple(sorted(trained & held_out)),
     )
     return _write([run])
 
 
 def join(*records: str) -> str:
     """Returns the record of a model that went through several trainings, the earliest first."""
+    if len(present := {*records} - {""}) < 2:  # A large record takes seconds to parse.
+        return next(iter(present), "")
     runs = [run for record in records for run in _read(record)]
     # Only the last copy of a run stays, since later runs take precedence.
     return _write([run for index, run in enumerate(runs) if run not in runs[index + 1 :]])
@@ -162,7 +164,8 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
     learned_speakers: set[str] = set()
     knows_any_recording = False
     for run in _read(record):
-        earlier_splits = _find_earlier_splits(run, sources, has_splits=has_splits)
+        known_as = sources if run.by_samples else _fingerprint_by_heads(sources)
+        earlier_splits = _find_earlier_splits(run, known_as, has_splits=has_splits)
         for index, split in enumerate(earlier_splits):
             if split is None:  # this run did not have the row's audio
                 continue
@@ -171,7 +174,7 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
                 learned_rows.add(index)
             elif not has_splits:
                 splits[index] = split  # "dev" or "test", as this run held it out
-        only_trained, also_held_out = _find_speakers(run, sources, earlier_splits)
+        only_trained, also_held_out = _find_speakers(run, known_as, earlier_splits)
         # A run that adapts a model to one voice both trains and tests on that speaker. The
         # speaker's held-out rows must then stay held out, whatever earlier runs did.
         learned_speakers = (learned_speakers | only_trained) - also_held_out
@@ -180,6 +183,15 @@ def assign_splits(record: str, sources: Sequence[Source], *, has_splits: bool) -
     return [
         "train" if index in learned_rows or source.speaker in learned_speakers else split
         for index, (source, split) in enumerate(zip(sources, splits, strict=True))
+    ]
+
+
+def _fingerprint_by_heads(sources: Sequence[Source]) -> list[Source]:
+    """Returns the sources with the fingerprints that a record of release 0.12.0 knows."""
+    heads = {path: hash_head(path) for path in {source.path for source in sources}}
+    return [
+        dataclasses.replace(source, fingerprints=[f"{heads[source.path]}/{source.channel}"])
+        for source in sources
     ]
 
 
@@ -202,7 +214,8 @@ def _find_earlier_splits(
 
     def find(source: Source) -> str | None:
         """Returns the split that a row's audio had in `run`, or None if the run lacked it."""
-        recording = source.recording
+        names = map(_name_recording, source.fingerprints)
+        recording = next((x for x in names if x in split_of_recording or x in timelines), "")
         if recording in split_of_recording:
             return split_of_recording[recording]
         by_split = timelines.get(recording, {})
@@ -262,43 +275,20 @@ def _find_speakers(
     # A speaker is recognized by audio that the run had, even under another name.
     rows = list(zip(sources, earlier_splits, strict=True))
     trained = {source.speaker for source, split in rows if split == "train"}
-    trained -= {source.speaker for source, split in rows if split in ("dev", "test")}
-    shared = set()
+    held_out = {source.speaker for source, split in rows if split in ("dev", "test")}
+    trained, shared = trained - held_out, trained & held_out
 
     # A speaker is also recognized by name, if any recording decrypts the key of the hashed names.
-    unlocking = next((source for source in sources if source.recording in run.locked_keys), None)
+    fingerprints = (fingerprint for source in sources for fingerprint in source.fingerprints)
+    unlocking = next((x for x in fingerprints if _name_recording(x) in run.locked_keys), None)
     if unlocking is not None:
-        key = _encrypt_or_decrypt(run.locked_keys[unlocking.recording], unlocking.fingerprint)
+        key = _encrypt_or_decrypt(run.locked_keys[_name_recording(unlocking)], unlocking)
         speakers = {source.speaker for source in sources}
         by_hash = {_hash(key, speaker): speaker for speaker in speakers}
-        trained |= {by_hash[digest] for digest in run.trained_speakers if digest in by_hash}
-        shared = {by_hash[digest] for digest in run.shared_speakers if digest in by_hash}
+        named = {by_hash[digest] for digest in run.trained_speakers if digest in by_hash}
+        trained, shared = trained | named, shared - named
+        shared |= {by_hash[digest] for digest in run.shared_speakers if digest in by_hash}
     return trained - {""}, shared  # "" stands for a row without a speaker
-
-
-def _digest_files(paths: Sequence[Path], prepared: Path | None) -> list[str]:
-    """Returns each file's content hash, from a cache in the folder `prepared` if that is given.
-
-    The cache cannot be stale: that folder's name holds a digest of the files' sizes and times.
-    """
-    if prepared is None:
-        return [*map(_digest_file, paths)]
-    with contextlib.suppress(OSError, ValueError):  # no cache yet, or a damaged one
-        return json.loads((prepared / _CACHE).read_bytes())
-    digests = [*map(_digest_file, paths)]
-    with contextlib.suppress(OSError):  # the folder may be read-only
-        whole_file.write_text(prepared / _CACHE, json.dumps(digests))
-    return digests
-
-
-def _digest_file(path: Path) -> str:
-    """Hashes a file's size and first bytes; "" for an empty file, whose hash is guessable."""
-    try:
-        with path.open("rb") as file:
-            head = file.read(_HEAD_BYTES)
-    except (OSError, ValueError):
-        return ""
-    return hashlib.sha256(b"%d " % path.stat().st_size + head).hexdigest() if head else ""
 
 
 def _round_time(seconds: float) -> float | None:

@@ -21,6 +21,7 @@ import lzma
 import os
 import shutil
 import tempfile
+import zlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -43,7 +44,7 @@ _COARSE = 2.0**-5  # cost resolution of small files
 _XZ = b"\xfd7zXZ"  # magic bytes of compressed files
 _NUMBERS = [{"id": lzma.FILTER_LZMA2, "preset": 6, "lc": 0, "lp": 2, "pb": 2}]  # of 32 bits
 _DAMAGE = (
-    *(OSError, EOFError, lzma.LZMAError, SafetensorError),
+    *(OSError, EOFError, lzma.LZMAError, zlib.error, SafetensorError),
     *(KeyError, TypeError, AttributeError, ValueError, RecursionError),
 )
 
@@ -183,7 +184,7 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
     """
     try:
         with _plain(path) as plain, safe_open(plain, framework="numpy") as file:
-            header = file.metadata() or {}
+            header = packed_file.join_header(file)
             if header.get("format") != FORMAT:
                 raise ValueError(f"its format is {header.get('format')!r:.80}, not {FORMAT!r}")
             tensors = {name: file.get_tensor(name) for name in (*Automaton._fields, "states")}

@@ -19,6 +19,7 @@ References:
     (shared steps).
 """
 
+import dataclasses
 from collections.abc import Mapping
 from typing import ClassVar
 
@@ -52,6 +53,8 @@ class AcousticModel(nn.Module):
             4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
         dtype: precision of matmuls and activations, such as ``jnp.bfloat16``; by default that of
             the inputs and parameters. Parameters, LSTM states and all outputs stay in float32.
+        learned: set by `load_trainable`; leave it out. It holds hashes of the recordings that the
+            stored model was trained on, which `save` passes on.
 
     Example:
         >>> from gossamer.speech import AcousticModel, AcousticModelConfig
@@ -66,6 +69,7 @@ class AcousticModel(nn.Module):
     num_pdfs: int
     policy: Policy | None = None
     dtype: DTypeLike | None = None
+    learned: str = dataclasses.field(default="", compare=False, repr=False, kw_only=True)
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""

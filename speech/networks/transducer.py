@@ -18,6 +18,7 @@ References:
     2021, arXiv:2103.09935.
 """
 
+import dataclasses
 from collections.abc import Mapping
 from typing import ClassVar, NamedTuple
 
@@ -61,6 +62,8 @@ class Transducer(nn.Module):
             4-bit training, call ``gossamer.quantize(model, "int4_bac")``.
         dtype: precision of matmuls and activations, such as ``jnp.bfloat16``; by default that of
             the inputs and parameters. Parameters, LSTM states and all outputs stay in float32.
+        learned: set by `load_trainable`; leave it out. It holds hashes of the recordings that the
+            stored model was trained on, which `save` passes on.
 
     Example:
         >>> from gossamer.speech import Transducer, TransducerConfig
@@ -76,6 +79,7 @@ class Transducer(nn.Module):
     vocabulary_size: int
     policy: Policy | None = None
     dtype: DTypeLike | None = None
+    learned: str = dataclasses.field(default="", compare=False, repr=False, kw_only=True)
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""

@@ -73,7 +73,7 @@ def save(
 
     The recognizer will compute its inputs as `features.extract` does by default, at the corpus's
     sample rate. Quantized weights are packed, and our float models are stored in half precision.
-    The file appears only when it is complete, and holds no path and no code.
+    The file appears only when it is complete, and holds no path, no speaker and no code.
 
     A transducer of your own is any Linen or NNX module, in float or from `gossamer.quantize`, with
     these methods, which run without dropout. Open its file with ``load(path, module=...)``.
@@ -95,8 +95,8 @@ def save(
             language, and hashes by which `gossamer evaluate` leaves out its training data.
         normalization: how the features were normalized in training.
         decoder: the states, lexicon and language model of an `AcousticModel`, which needs them.
-        start_from: the file or run folder that `load_trainable` opened for this training, if any.
-            That model's training data is then left out of evaluations too.
+        start_from: the file or run folder that the initial weights came from, whose training data
+            is then left out of evaluations too. The module of `load_trainable` knows this itself.
 
     Raises:
         ValueError: if the variables or the corpus do not fit the model.
@@ -112,9 +112,9 @@ def save(
         raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
     if not isinstance(model, AcousticModel) and decoder is not None:
         raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
-    data_config = _describe_data(corpus, normalization, start_from)
+    data_config = _describe_data(corpus, normalization, model, start_from)
     if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
-        # A user's own module. `hide_data` replaces the corpus's path with a digest.
+        # A user's own module.
         module_file.save(
             path, model, variables, private_paths.hide_data(data_config), corpus.vocabulary
         )
@@ -174,15 +174,19 @@ def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder |
 
 
 def _describe_data(
-    corpus: Corpus, normalization: Normalization, start_from: str | os.PathLike[str] | None
+    corpus: Corpus,
+    normalization: Normalization,
+    model: Any,
+    start_from: str | os.PathLike[str] | None,
 ) -> DataConfig:
     """Returns the data configuration to store, with the record of all data the model has seen."""
     # For a corpus that did not come from `open_data`, and so has no configuration.
     fallback = DataConfig(corpus=private_paths.HIDDEN, sample_rate=corpus.sample_rate)
     data = corpus.data_config or fallback
     # A record holds hashes of training recordings and speakers; see `corpora.learned`.
-    earlier_record = "" if start_from is None else held_out.read_record(os.fspath(start_from))
-    record = learned.join(earlier_record, data.learned)
+    of_origin = "" if start_from is None else held_out.read_record(os.fspath(start_from))
+    of_model = model.learned if isinstance(model, Transducer | AcousticModel) else ""
+    record = learned.join(of_origin, of_model, data.learned)
     return dataclasses.replace(data, normalization=normalization, learned=record)
 
 
@@ -223,6 +227,8 @@ def load_trainable(
         variables = jax.jit(module.from_float)(split_clips(variables))
     if data is None:  # a language model
         return TrainableModel(module, variables, vocabulary, None, None)
+    # The module carries the record to `save`, since training and `quantize` keep its fields.
+    module = module.clone(learned=data.learned)
     return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
 
 

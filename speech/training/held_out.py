@@ -1,8 +1,8 @@
 """The rows on which a recognizer may be scored: none that it has learned, in any of its runs.
 
 A run keeps its record (see `corpora.learned`) as `learned.json`, and the file of a transducer or a
-hybrid has it as ``data.learned``. Of a model from before release 0.12.0, only digests of its whole
-manifest or of its splits are known.
+hybrid has it as ``data.learned``, without the speakers. Of a model from before release 0.12.0, only
+digests of its whole manifest or of its splits are known.
 """
 
 import dataclasses
@@ -45,7 +45,7 @@ def read_record(model: _Model) -> str:
     if (path / exported.MANIFEST).is_file():
         return json.loads((path / exported.MANIFEST).read_bytes()).get("learned", "")
     data = _read_data(path)
-    return "" if data is None else data.learned
+    return "" if data is None else _add_speakers(data.learned, path)
 
 
 def recover_record(model: _Model, name: str) -> str:
@@ -126,7 +126,7 @@ def load(config: SpeechConfig, name: str | None, folder: _Model) -> Corpus:
     digests = training_data.digest(corpus, config.model.trunk)
     if name is None:
         data_digest.tell(folder, digests)
-    if (divided := divide(corpus, config.data.learned)) is not None:
+    if (divided := divide(corpus, _add_speakers(config.data.learned, Path(folder)))) is not None:
         if corpus.has_splits and len(corpus.test):
             check_test(divided)
         return divided
@@ -157,6 +157,15 @@ def check_same_splits(folder: _Model, corpus: Corpus, digests: data_digest.Diges
         "which of its rows it has learned. Put the manifest back as it was, or mark rows that are "
         "new to the model as `test` in a column `split`."
     )
+
+
+def _add_speakers(record: str, model: Path) -> str:
+    """Returns the record of a model's file with its speakers, if the file lies in its run."""
+    kept = (model if model.is_dir() else model.parent) / FILE
+    if not (record and kept.is_file()):
+        return record
+    with_speakers = kept.read_text(encoding="utf-8")
+    return with_speakers if private_paths.hide_speakers(with_speakers) == record else record
 
 
 def _inherit(origin: _Model, corpus: Corpus) -> str:

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from gossamer import speech
+from gossamer.core.quantization.files import packed_file
 from gossamer.core.runs import data_digest, metrics
 from gossamer.speech.config.language_model_run import LanguageModelRun
 from gossamer.speech.corpora import sentences
@@ -50,6 +52,16 @@ def test_a_transducer_gives_the_same_score(run, expected):
 @pytest.mark.parametrize("model", MODELS)
 def test_a_record_holds_out_the_same_rows_of_an_edited_manifest(model, expected):
     assert speech_corpora.find_held_out(model) == expected["held out"][model]
+
+
+def test_a_model_that_is_saved_again_loses_its_speakers_and_keeps_its_recordings(expected):
+    stored = speech.load_trainable("alone.safetensors")
+    corpus = speech.open_data("meeting.tsv", vocabulary=stored.vocabulary)
+    speech.save("again.safetensors", stored.model, stored.variables, corpus)
+    for file, has_speakers in ("alone.safetensors", True), ("again.safetensors", False):
+        assert ("trained_speakers" in packed_file.read_header(file)["config"]) == has_speakers
+    found = speech_corpora.find_held_out("again.safetensors")
+    assert found == expected["held out"]["alone.safetensors"]
 
 
 @pytest.mark.release

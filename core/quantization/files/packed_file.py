@@ -1,7 +1,8 @@
 """Packed parameters without JAX: loads the named tensors of a file, and dequantizes them.
 
 `packing` describes the file, and `integers` the bit layout. The header's "sha256" covers everything
-else in the file; files of releases up to 0.2.0 have none.
+else in the file; files of releases up to 0.2.0 have none. safetensors limits a header to 100 MB, so
+a very long entry is stored as the tensor ``__header__/NAME``, compressed. Readers move it back.
 
 "Codes" are quantized integer values. `Tensors` are the arrays of a safetensors file, by name. A
 `Table` has the storage bit width ("width") and shape of each quantized tensor. In error messages,
@@ -13,6 +14,7 @@ import hashlib
 import json
 import math
 import os
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -26,6 +28,8 @@ Tensors = dict[str, np.ndarray]
 Table = dict[str, dict[str, Any]]
 
 _CHUNK_BYTES = 2**26  # reading this much takes four times as long as opening a large file
+_MAX_ENTRY = 2**24  # characters; two such entries fit a header, even if escapes double them
+_MOVED = "__header__"  # the entry that lists the longer ones, and the prefix of their tensors
 
 
 def read_tensors(
@@ -36,7 +40,8 @@ def read_tensors(
         header, tensors = _read_in_chunks(path)
     except FileNotFoundError as error:
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
-    except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
+    # `AttributeError` comes from bad dtypes.
+    except (OSError, SafetensorError, TypeError, AttributeError, zlib.error) as error:
         raise ValueError(
             f"{os.fspath(path)}: not a packed {kind} file, because it cannot be read in "
             f"safetensors format ({whole_file.reason(error):.200}). Check the path, or download or "
@@ -58,7 +63,8 @@ def read_tensors(
 def _read_in_chunks(path: str | os.PathLike) -> tuple[dict[str, str], Tensors]:
     """Reads a file's header and tensors, reopening it every 64 MB to release its mapped pages."""
     with safe_open(path, framework="numpy") as file:
-        header, names = file.metadata() or {}, list(file.keys())
+        header, names = join_header(file), list(file.keys())
+        names = [name for name in names if not name.startswith(f"{_MOVED}/")]
     tensors: Tensors = {}
     while len(tensors) < len(names):
         with safe_open(path, framework="numpy") as file:
@@ -85,16 +91,28 @@ def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
 
 def read_format(path: str | os.PathLike) -> str | None:
     """The format in a packed file's header; None for any other file."""
-    return read_header(path).get("format")
+    try:
+        with safe_open(path, framework="numpy") as file:
+            return (file.metadata() or {}).get("format")
+    except (OSError, SafetensorError):
+        return None
 
 
 def read_header(path: str | os.PathLike) -> dict[str, str]:
     """The header of a packed file, without its tensors; empty for any other file."""
     try:
         with safe_open(path, framework="numpy") as file:
-            return file.metadata() or {}
-    except (OSError, SafetensorError):
+            return join_header(file)
+    except (OSError, SafetensorError, zlib.error):
         return {}
+
+
+def join_header(file: Any) -> dict[str, str]:
+    """Returns the header of an open safetensors file, with the entries that tensors hold."""
+    header = file.metadata() or {}
+    for name in header.pop(_MOVED, "").split():
+        header[name] = zlib.decompress(file.get_tensor(f"{_MOVED}/{name}").tobytes()).decode()
+    return header
 
 
 class Coded(NamedTuple):
@@ -189,7 +207,13 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
 def serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
     """The bytes of a file, with its checksum."""
     tensors = {name: np.asarray(x, order="C") for name, x in tensors.items()}  # strides are ignored
-    return save(tensors, {**header, "sha256": checksum(header, tensors)})
+    entries = {**header, "sha256": checksum(header, tensors)}
+    if long_names := [name for name, text in header.items() if len(text) > _MAX_ENTRY]:
+        entries[_MOVED] = " ".join(long_names)
+        for name in long_names:
+            compressed = zlib.compress(entries.pop(name).encode(), level=1)
+            tensors[f"{_MOVED}/{name}"] = np.frombuffer(compressed, np.uint8)
+    return save(tensors, entries)
 
 
 def checksum(header: Mapping[str, str], tensors: Tensors) -> str:

@@ -12,6 +12,7 @@ from .... import __version__
 from ....core.files import whole_folder
 from ....core.guards import extras
 from ....core.quantization.files.policy_description import name_policy
+from ...config import private_paths
 from ...config.packed_recognizer import check_whole
 from ...decoding.language_model import TrainedLanguageModel
 from ...runtime import description
@@ -150,7 +151,7 @@ def describe(recognizer: Recognizer, arithmetic: Arithmetic, fusion: Fusion) -> 
         **description.describe(recognizer.config, recognizer.vocabulary),
         "weights": {name: weights[name] for name in fusion.models()},
         "length_reward": fusion.length_reward,
-        "learned": recognizer.config.data.learned,  # for `gossamer evaluate`
+        "learned": private_paths.hide_speakers(recognizer.config.data.learned),  # for `evaluate`
     }
 
 

@@ -18,7 +18,7 @@ from ....core.runs import run_folder
 from ...config import private_paths, stored_paths
 from ...config.hybrid import HybridRun
 from ...config.hybrid_folder import ENGLISH, GRAPH, LEXICON, PACKED, PRETRAINED
-from ...config.run import PolicyName, SpeechConfig
+from ...config.run import DataConfig, PolicyName, SpeechConfig
 from ...corpora.corpus import Utterances
 from ...decoding import hybrid, word_search
 from ...decoding.word_decoder import WordDecoder
@@ -75,7 +75,7 @@ def export(
     config = private_paths.hide_hybrid_run(json.loads((folder / "config.json").read_bytes()), data)
     with whole_folder.draft(path) as part:
         if rounded is None:
-            _copy_model(folder / PACKED, part / PACKED, data.corpus)
+            _copy_model(folder / PACKED, part / PACKED, data)
         else:
             hybrid.save(part / PACKED, rounded._replace(data=data))
         _write_words(part, config, graph, known)
@@ -120,17 +120,19 @@ def _write_words(
     decoding_graph.write(folder / GRAPH, graph, small=True)
 
 
-def _copy_model(source: Path, target: Path, corpus: str) -> None:
-    """Copies a packed hybrid; if it holds the path of its corpus, `corpus` takes that place."""
+def _copy_model(source: Path, target: Path, public: DataConfig) -> None:
+    """Copies a packed hybrid, with the corpus and the record of `public` if its own tell more."""
     formats = packed_hybrid.FORMAT, packed_hybrid.WHISPER_FORMAT
     header, tensors = packed_file.read_tensors(source, formats, "hybrid", packed_hybrid.REMEDY)
     data = json.loads(header["data"])
+    hides_path = data["corpus"] == public.corpus or private_paths.is_hidden(data["corpus"])
+    hides_speakers = data.get("learned", "") == public.learned
     is_bundled = source.parent in (ENGLISH, PRETRAINED)
-    if data["corpus"] == corpus or private_paths.is_hidden(data["corpus"]) or is_bundled:
+    if (hides_path and hides_speakers) or is_bundled:
         shutil.copyfile(source, target)  # transducers know their frozen encoder by these bytes
     else:
-        header = header | {"data": json.dumps(data | {"corpus": corpus})}
-        target.write_bytes(packed_file.serialize(tensors, header))
+        data |= {"corpus": public.corpus, "learned": public.learned}
+        target.write_bytes(packed_file.serialize(tensors, header | {"data": json.dumps(data)}))
 
 
 def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:

@@ -2,9 +2,14 @@
 
 import hashlib
 import shutil
+import zlib
+from pathlib import Path
 
+import numpy as np
 import pytest
+import soundfile
 
+from gossamer.speech.config.private_paths import hide_speakers
 from gossamer.speech.corpora import learned, manifest_file
 
 SPEAKERS = ["ann"] * 8 + ["bob"] * 8 + ["cleo"] * 2 + ["dan"] * 2  # the last two are held out
@@ -12,11 +17,12 @@ LINES = [f"{number}.wav\tyes\t{speaker}" for number, speaker in enumerate(SPEAKE
 
 
 def find_sources(folder, lines, header="audio\ttext\tspeaker"):
-    """Writes a manifest and its missing files, whose content is their path."""
+    """Writes a manifest and its missing files, whose two channels of noise depend on their path."""
     folder.mkdir(exist_ok=True)
     for line in lines:
         if not (path := folder / line.split("\t")[0]).exists():
-            path.write_text(str(path))
+            generator = np.random.default_rng(zlib.crc32(bytes(path)))
+            soundfile.write(path, generator.uniform(-0.5, 0.5, (8, 2)), 8000)
     (folder / "calls.tsv").write_text("\n".join([header, *lines]) + "\n")
     speakers = {}
     rows = manifest_file.read(
@@ -75,11 +81,12 @@ def test_a_model_inherits_what_its_origin_has_learned(first, tmp_path):
     assert [index for index, split in enumerate(splits) if split != "train"] == [16, 17, 18, 19]
 
 
-def test_a_run_on_one_voice_holds_out_rows_of_that_voice(first, tmp_path):
+@pytest.mark.parametrize("store", [str, hide_speakers], ids=["run folder", "model file"])
+def test_a_run_on_one_voice_holds_out_rows_of_that_voice(first, tmp_path, store):
     sources = find_sources(tmp_path, [LINES[0], *(f"a{n}.wav\tyes\tann" for n in range(20))])
     expected = ["train", *(source.split for source in sources[1:])]
     assert "test" in expected
-    assert assign(learned.join(first[0], learned.describe(sources)), sources) == expected
+    assert assign(store(learned.join(first[0], learned.describe(sources))), sources) == expected
 
 
 def test_segments_of_one_file_are_known_after_their_times_are_corrected(tmp_path):
@@ -113,9 +120,20 @@ def test_a_record_tells_no_name_not_even_to_who_guesses_it(first, tmp_path):
     assert not [part for part in hashes[0] & hashes[1] if len(part) > len("recordings")]
 
 
+def test_the_record_of_a_model_file_is_the_same_whoever_spoke(first, tmp_path):
+    anonymous = [line.rpartition("\t")[0] for line in LINES]
+    lines = [f"{line}\t{split}" for line, split in zip(anonymous, first[1], strict=True)]
+    without_names = learned.describe(find_sources(tmp_path, lines, "audio\ttext\tsplit"))
+    assert hide_speakers(first[0]) == hide_speakers(without_names)
+    # A learned speaker is still recognized by her rows.
+    grown = find_sources(tmp_path, [*LINES, "new.wav\tyes\tann"])
+    assert assign(hide_speakers(first[0]), grown) == [*first[1], "train"]
+
+
 def test_a_segment_is_compared_only_with_its_neighbors(monkeypatch):
     splits = ["train", "dev", "train", "test"] * 250
-    sources = [learned.Source("a/0", n / 10, n / 10 + 0.1, "", x) for n, x in enumerate(splits)]
+    audio = Path("a.wav"), 0, ["a"]
+    sources = [learned.Source(*audio, n / 10, n / 10 + 0.1, "", x) for n, x in enumerate(splits)]
     calls, original = [], learned._is_same_speech
     monkeypatch.setattr(learned, "_is_same_speech", lambda *x: calls.append(1) or original(*x))
     record = learned.describe(sources)

@@ -1,13 +1,16 @@
 """Models of every kind and age are scored only on rows that they have not learned."""
 
 import json
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
+import jax
 import numpy as np
 import pytest
 import soundfile
 
+import gossamer
 from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.core.quantization.files import packed_file
@@ -78,7 +81,7 @@ def test_whispers_normalizer_scores_the_same_rows(saved, has_record, capsys):
         write_manifest(SPEAKERS, first_text="yet")
     else:
         model = recognizer.load(path)
-        data = replace(model.config.data, learned="")
+        data = replace(model.config.data, corpus=private_paths.hide_corpus("calls.tsv"), learned="")
         recognizer.save(path, model._replace(config=replace(model.config, data=data)))
     assert main(["evaluate", path, "--data", "calls.tsv", "--normalizer", "whisper"]) == 0
     assert "calls.tsv: 1 recordings" in capsys.readouterr().err
@@ -97,13 +100,70 @@ def test_a_run_inherits_the_record_of_its_origin_and_keeps_it(saved, config):
     assert sorted(list_numbers([*divided.dev, *divided.test])) == [8, 9]
 
 
-def test_a_script_passes_on_the_record_of_its_origin(saved):
+@pytest.mark.parametrize("way", ["as loaded", "quantized", "rebuilt"])
+def test_a_script_passes_on_the_record_of_its_origin(saved, way):
+    path, _ = saved
     write_manifest(GROWN)
-    trained = speech.load_trainable(saved[0])
-    corpus, path = speech.open_data("calls.tsv", vocabulary=trained.vocabulary), "next.safetensors"
-    speech.save(path, trained.model, trained.variables, corpus, start_from=saved[0])
+    trained = speech.load_trainable(path)
+    model, variables, start_from = trained.model, trained.variables, None
+    if way == "quantized":
+        model = gossamer.quantize(model.clone(policy=None), "int8")
+        variables = jax.jit(model.from_float)(
+            {"params": variables["params"]},
+            np.ones((1, 4, 240)),
+            np.zeros((1, 4)),
+            np.ones((1, 1), int),
+        )
+    elif way == "rebuilt":
+        model, start_from = speech.Transducer(model.config, model.vocabulary_size), path
+        variables = {"params": variables["params"]}
+    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary)
+    speech.save(path, model, variables, corpus, start_from=start_from)
     divided = held_out.load(recognizer.load(path).config, "calls.tsv", path)
     assert sorted(list_numbers([*divided.dev, *divided.test])) == [8, 9]
+
+
+def test_a_conversion_to_flac_changes_nothing(saved):
+    path, test = saved
+    for file in Path().glob("*.wav"):
+        soundfile.write(file.with_suffix(".flac"), *soundfile.read(file, dtype="int16"))
+        file.unlink()
+    Path("calls.tsv").write_text(Path("calls.tsv").read_text().replace(".wav", ".flac"))
+    assert list_numbers(held_out.load(recognizer.load(path).config, "calls.tsv", path).test) == test
+
+
+def test_a_model_file_is_the_same_whoever_spoke(config):
+    trained, headers = speech.load_trainable("prompts"), []
+    for name in ("ann", "bob"):
+        Path("own.tsv").write_text(f"audio\ttext\tspeaker\n0.wav\tyes\tx\n1.wav\tyes\t{name}\n")
+        corpus = speech.open_data("own.tsv", vocabulary=trained.vocabulary)
+        speech.save("model.safetensors", trained.model, trained.variables, corpus)
+        headers.append(packed_file.read_header("model.safetensors"))  # with the file's checksum
+    assert headers[0] == headers[1]
+
+
+def test_only_the_run_folder_knows_a_speaker_by_name(saved, config):
+    (run := Path("run")).mkdir()
+    held_out.keep_record(run, held_out.describe_run(run, training_data.load_corpus(config)))
+    in_run = shutil.copy(saved[0], run / "recognizer.safetensors")
+    write_manifest(GROWN)
+    Path("guess.tsv").write_text("audio\ttext\tspeaker\n0.wav\tyes\tx\n20.wav\tyes\tbob\n")
+    stored = recognizer.load(in_run).config
+    for model, scored in (run, []), (in_run, []), (saved[0], [20]):
+        assert list_numbers(held_out.load(stored, "guess.tsv", model).test) == scored
+
+
+@pytest.mark.release
+def test_the_record_of_millions_of_recordings_is_saved(config):
+    trained = speech.load_trainable("prompts")
+    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary)
+    (run,) = json.loads(corpus.data_config.learned)
+    run["recordings"]["train"] += ["0123456789abcdef"] * 5_000_000  # more than a header holds
+    corpus = replace(corpus, data_config=replace(corpus.data_config, learned=json.dumps([run])))
+    speech.save(path := "model.safetensors", trained.model, trained.variables, corpus)
+    found = held_out.load(recognizer.load(path).config, "calls.tsv", path)
+    assert list_numbers(found.test) == list_numbers(corpus.test)
+    assert len(found.train) == len(corpus.train)
 
 
 def test_a_test_split_of_learned_rows_is_refused(saved):
