@@ -14,6 +14,8 @@ import jax.numpy as jnp
 # Steps per iteration, the best first. With fewer, the three launches that an iteration adds are
 # more than a quarter of an LSTM's; with more, little is saved, and compilation keeps slowing down.
 _UNROLL_FACTORS = range(12, 6, -1)
+# In half precision, a step's kernels are shorter, so those launches are a larger share of the time.
+_UNROLL_FACTORS_IN_HALF_PRECISION = range(16, 6, -1)
 
 
 def unrolled_scan[Carry](
@@ -39,14 +41,17 @@ def unrolled_scan[Carry](
         return (index - 1 if reverse else index + 1, carry), outputs
 
     start = jnp.int32(length - 1 if reverse else 0), carry
-    unroll = _choose_block(length)
+    is_half = any(x.dtype in (jnp.bfloat16, jnp.float16) for x in jax.tree.leaves(inputs))
+    unroll = _choose_block(
+        length, _UNROLL_FACTORS_IN_HALF_PRECISION if is_half else _UNROLL_FACTORS
+    )
     (_, carry), outputs = jax.lax.scan(indexed_step, start, None, length, reverse, unroll)
     return carry, outputs
 
 
-def _choose_block(length: int) -> int:
+def _choose_block(length: int, factors: range) -> int:
     """Returns the unroll factor that leaves the fewest of `length` steps as a remainder.
 
     The remaining steps are compiled once more, and joining their outputs copies all outputs.
     """
-    return min(_UNROLL_FACTORS, key=lambda steps: length % steps)
+    return min(factors, key=lambda steps: length % steps)
