@@ -109,7 +109,9 @@ class NetworkConfig:
     """Network architecture. The ImageNet variants need 224 x 224 images."""
     width: Annotated[float, spellings.flag("--width")] = 1.0
     """Width multiplier for all channel counts."""
-    precision: Literal["float32", "bfloat16"] = "float32"
+    precision: Annotated[
+        Literal["float32", "bfloat16"], spellings.flag("--precision", "--network.precision")
+    ] = "float32"
     """Precision of activations and matmuls. Parameters, statistics and logits stay in float32."""
     quantize: Annotated[PolicyName | None, spellings.flag("--quantize")] = None
     """Quantization policy for quantization-aware training (QAT), which starts after calibration."""
