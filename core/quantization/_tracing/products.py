@@ -55,6 +55,7 @@ from .stored import (
     fake_quantize_inputs,
     is_fused,
     multiply,
+    multiply_floats,
     read,
     round_rows,
 )
@@ -307,9 +308,13 @@ def _multiply_masked(
     if quantizer is None or not submatrix:
         with mark(use.name, stored.codes, x):
             return unmarked_matmul(x, matrices, dtype)
-    x = fake_quantize_inputs(stored, x, submatrix, (quantizer, clips), dtype)
     # `mark` labels the matmul for `audit`, and reads only the bit width of this `Quantized`.
-    with mark(use.name, stored.codes, Quantized(x, x, quantizer.bits)):
+    label = mark(use.name, stored.codes, Quantized(x, x, quantizer.bits))
+    if quantizer == BY_ROW:
+        with label:
+            return multiply_floats(stored, x, matrices, submatrix, dtype)
+    x = fake_quantize_inputs(stored, x, submatrix, (quantizer, clips), dtype)
+    with label:
         return unmarked_matmul(x, matrices, dtype)
 
 

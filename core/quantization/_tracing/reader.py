@@ -43,6 +43,7 @@ from jax.sharding import PartitionSpec
 
 from ...guards import user_warnings
 from ...jax_tools import varying
+from ...jax_tools.hoisting import hoisting_scan
 from ...jax_tools.jaxprs import (
     CALLS,
     CHECKPOINTS,
@@ -819,7 +820,10 @@ class Reader:
         # `scan` can slice only arrays, so it gets those that the tracked weights carry.
         arrays = [x.floats if isinstance(x, WeightView) else x for x in scanned]
         sources = [x.gradient_source if isinstance(x, WeightView) else None for x in scanned]
-        (state, self.notes), outputs = jax.lax.scan(
+        # A matmul rotates a weight after DropConnect, which must not be repeated in each step.
+        has_masked_weight = any(view.dropout for view in list_views(invariants))
+        scan = hoisting_scan if has_masked_weight and options["length"] else jax.lax.scan
+        (state, self.notes), outputs = scan(
             advance,
             (state, self.notes),
             (jnp.arange(options["length"]), arrays, sources, stacks),

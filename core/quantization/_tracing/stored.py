@@ -334,6 +334,62 @@ def multiply(
     return y if has_all_columns else y[..., columns]
 
 
+def multiply_floats(
+    stored: Stored,
+    x: jax.Array,
+    floats: jax.Array,
+    places: tuple[Any, np.ndarray, np.ndarray],
+    dtype: Any,
+) -> jax.Array:
+    """Computes ``x @ floats``, with `x` quantized `BY_ROW` as `multiply` would quantize it.
+
+    `floats` ``[..., rows, columns]`` stand for the submatrix of `stored` at `places`. They are
+    rotated, where `fake_quantize_inputs` rotates `x` back: a loop can do that once for all steps.
+    The gradients are those of the float matmul, as in `multiply`.
+    """
+    matrices, rows, _ = places
+    matrix, num_inputs = _choose(stored, matrices), stored.codes.shape[-2]
+    padded_x, padded = widen(x, rows, num_inputs), widen(floats.mT, rows, num_inputs).mT
+    padded_x, padded, matrix = jax.lax.stop_gradient((padded_x, padded, matrix))
+    with mark("", x, x):  # The empty name keeps `audit` from counting it as the weight's matmul.
+        rotated = to_code_basis(padded, matrix.smoothing, stored.rotation)
+    rotated = rotated.astype(dtype if dtype == jnp.bfloat16 else matrix.codes.scale.dtype)
+    multiply_matrix = functools.partial(_multiply_rotated_floats, stored.rotation)
+    multiply_all = multiply_matrix if x.ndim == 2 else jax.vmap(multiply_matrix)
+    y = multiply_all(padded_x, rotated, matrix.codes, matrix.smoothing)
+    return _with_gradients_of_matmul(dtype, y, x, floats)
+
+
+@functools.partial(lasting_jvp, nondiff_argnums=(0,))
+def _with_gradients_of_matmul(dtype: Any, y: jax.Array, x: jax.Array, floats: jax.Array) -> Any:
+    """Returns `y`, with the derivatives of ``x @ floats`` in the model's `dtype`."""
+    del dtype, x, floats
+    return y
+
+
+@_with_gradients_of_matmul.defjvp
+def _with_gradients_of_matmul_jvp(dtype: Any, primals: Any, tangents: Any) -> Any:
+    def attach(y: jax.Array, x: jax.Array, floats: jax.Array) -> jax.Array:
+        return with_gradients_of(y, in_model_dtype(jnp.matmul, dtype)(x, floats).astype(y.dtype))
+
+    return jax.jvp(attach, primals, tangents)
+
+
+def _multiply_rotated_floats(
+    rotation: int, x: jax.Array, floats: jax.Array, weight: Quantized, smoothing: Smoothing | None
+) -> jax.Array:
+    """Quantizes `x` ``[rows, in]``, and multiplies it by `floats` in the basis of `weight`."""
+
+    def in_xla() -> jax.Array:
+        return few_rows.multiply_codes_by_floats(*round_inputs(x, smoothing, rotation), floats)
+
+    branches = {}
+    if isinstance(weight.codes, PackedCodes) and floats.shape == weight.shape:
+        copied = weight.codes.with_copy(floats)
+        branches = few_rows.branches(x, copied, weight.scale, smoothing, rotation, round_inputs)
+    return jax.lax.platform_dependent(**branches, default=in_xla)
+
+
 def fake_quantize_inputs(
     stored: Stored,
     x: jax.Array,

@@ -7,7 +7,8 @@ known, and programs for a CPU neither import Pallas nor trace a kernel.
 
 In a loop of training, as over the frames of an LSTM, the matrix has been unpacked beforehand, and a
 product takes as long as its launches. There a GPU's kernel only rounds the rows, and XLA multiplies
-them. That serves more rows, and also the devices of a `jax.shard_map`.
+them. That serves more rows, and also the devices of a `jax.shard_map`. After DropConnect, the
+unpacked matrix holds floats, which replace the packed one and its scales.
 """
 
 import functools
@@ -84,6 +85,8 @@ def branches(
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
     """Computes in XLA what the kernels do: the products ``[matrices, rows, out]``."""
     codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
+    if (floats := _find_floats(operands)) is not None:
+        return multiply_codes_by_floats(codes, row_scales, floats)
     weights = _take_matrices(operands, format).unpack_for_product(codes)
     sums = exact_sums(codes, weights, max_abs_x=127, max_abs_w=128)
     return sums * (row_scales * operands.scale)
@@ -94,9 +97,26 @@ def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:
     from . import gpu_product
 
     codes, row_scales = gpu_product.round_rows(operands.x, operands.smoothing, format.rotation)
+    if (floats := _find_floats(operands)) is not None:
+        return multiply_codes_by_floats(codes, row_scales, floats)
     weights = _take_matrices(operands, format).unpack()
     sums = jnp.matmul(codes, weights, preferred_element_type=jnp.int32)  # see `MAX_INPUTS`
     return sums.astype(jnp.float32) * (row_scales * operands.scale)
+
+
+def multiply_codes_by_floats(
+    codes: jax.Array, row_scales: jax.Array, floats: jax.Array
+) -> jax.Array:
+    """Multiplies quantized rows by a float matrix; their 8 bits are exact in bfloat16 too."""
+    sums = jnp.matmul(codes.astype(floats.dtype), floats, preferred_element_type=row_scales.dtype)
+    return sums * row_scales
+
+
+def _find_floats(operands: Operands) -> jax.Array | None:
+    """Returns the unpacked matrices if they are floats, which differ from the packed ones."""
+    unpacked = operands.unpacked
+    is_float = unpacked is not None and jnp.issubdtype(unpacked.dtype, jnp.floating)
+    return unpacked if is_float else None
 
 
 def multiply_by_sums(operands: Operands, format: Format) -> jax.Array:
@@ -189,6 +209,8 @@ def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **opt
         is_in_loop = operands.unpacked is not None and platform == "cuda"
         if may_use_kernel and is_in_loop and is_local and _suits_rounding(packed, format):
             return multiply_after_kernel(operands, format)
+        if _find_floats(operands) is not None:
+            return multiply_unpacked(operands, format)
         if may_use_kernel and is_on_one_device and _suits(platform, packed, format):
             return multiply_in_passes(functools.partial(_by_kernel, platform), packed, format)
         rows = operands.x.shape[1]

@@ -1,5 +1,7 @@
 """A weight under DropConnect is quantized, as are its inputs."""
 
+import functools
+
 import flax.linen as nn
 import jax
 import jax.numpy as jnp
@@ -8,8 +10,10 @@ import optax
 import pytest
 
 import gossamer
+from gossamer.core.jax_tools.jaxprs import WEIGHT_BASIS, walk
 
 from ....arrays import draw
+from ....cli._devices.stand_ins import as_on_a_gpu
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +68,49 @@ def test_with_a_full_mask_the_inputs_are_quantized_as_without_dropconnect(is_eag
     actual = apply(variables, x, np.ones((64, 32), bool))
     plain = gossamer.quantize(lambda w, x: x @ w["kernel"], gossamer.low_bits(4, 4 - is_eager))
     np.testing.assert_allclose(0.8 * actual, jax.jit(plain)(variables["params"], x), atol=ATOL)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("is_accelerated", [False, True])
+@pytest.mark.parametrize(("inputs", "dtype"), [(64, "float32"), (40, "float32"), (64, "bfloat16")])
+def test_a_loop_multiplies_8_bit_inputs_by_the_masked_weight(
+    inputs, dtype, is_accelerated, monkeypatch
+):
+    if is_accelerated:
+        monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    params, frames = {"kernel": draw(inputs, 32, seed=1) / 8}, draw(3, 4, inputs)
+    keep = draw(inputs, 32, seed=2) > -1
+
+    def loop(params, frames, keep):
+        masked = jnp.where(keep, params["kernel"] / 0.8, 0).astype(dtype)
+        return jax.lax.map(lambda x: x.astype(dtype) @ masked, frames).astype(jnp.float32)
+
+    def run(function, params, keep):
+        outputs, pull_back = jax.vjp(lambda *args: function(*args, keep), params, frames)
+        return outputs, pull_back(draw(3, 4, 32, seed=3))
+
+    def assert_close(actual, expected, tolerance):
+        tolerance = max(tolerance, 0.01 if dtype == "bfloat16" else 0)  # a few roundings of 2**-9
+        error = optax.tree.norm(optax.tree.sub(actual, expected))
+        assert error < tolerance * optax.tree.norm(expected)
+
+    network = gossamer.quantize(loop)
+    run_network = jax.jit(functools.partial(run, network))
+    outputs, gradients = run_network(params, keep)
+    rounded = gossamer.round_weights(network, params)
+    expected = jax.jit(functools.partial(run, loop))(rounded, keep)
+    assert_close(outputs, expected[0], 0.02)  # the inputs' 8 bits
+    assert_close(gradients, expected[1], ATOL)
+    # With a full mask, the inputs have the very error that they have without DropConnect.
+    plain = gossamer.quantize(lambda params, x: x @ params["kernel"])
+    unmasked, _ = run_network(params, np.ones_like(keep))
+    # The exception is the error of padded inputs, whose weights are not quite zero when quantized.
+    assert_close(0.8 * unmasked, jax.jit(plain)(params, frames), 1e-3 if inputs % 32 else ATOL)
+
+    # The masked weight is rotated before the loop.
+    equations = walk(jax.make_jaxpr(network)(params, frames, keep))
+    (loop_body,) = (x.params["jaxpr"] for x in equations if x.params.get("length") == len(frames))
+    assert not any(WEIGHT_BASIS in str(x.source_info.name_stack) for x in walk(loop_body))
 
 
 def test_straight_through_covers_the_weight():
