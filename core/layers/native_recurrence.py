@@ -147,4 +147,7 @@ def _kernel_weights(recurrent, state, clips, quantizer):
 
 def _sum_products(x: jax.Array, dz: jax.Array) -> jax.Array:
     """``sum x^T dz`` over a batch of frames."""
-    return x.reshape(-1, x.shape[-1]).T @ dz.reshape(-1, dz.shape[-1])
+    rows, row_gradients = x.reshape(-1, x.shape[-1]), dz.reshape(-1, dz.shape[-1])
+    # The batch may be sharded on explicit mesh axes, and its sum is replicated.
+    replicated = jax.typeof(x).sharding.update(spec=jax.P())
+    return jnp.matmul(rows.T, row_gradients, out_sharding=replicated)
