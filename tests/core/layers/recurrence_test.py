@@ -265,3 +265,29 @@ def test_bfloat16_weights_leave_cells_and_gradients_in_float32(problem):
     chex.assert_trees_all_equal_dtypes(half, single)
     chex.assert_trees_all_close(half, single, atol=0.05)
     assert any(np.any(a != b) for a, b in zip(half, single, strict=True))
+
+
+@pytest.mark.release
+@pytest.mark.usefixtures("either_platform")
+@pytest.mark.parametrize("quantizer", [None, HIDDEN["lsq"]], ids=["float", "quantized"])
+def test_gradients_in_bfloat16_are_close_to_automatic_differentiation(problem, quantizer):
+    projected, recurrent, state, weights = problem
+    projected, recurrent = (jnp.asarray(x, jnp.bfloat16) for x in (projected, recurrent / 2))
+    clips = quantizer.init(state[0]) if quantizer else {}
+
+    def gradients(scan, dtype):
+        def value(projected, recurrent, state, clips):
+            weight = (
+                quantizers.sawb(4).codes({}, recurrent) if quantizer else recurrent.astype(dtype)
+            )
+            return objective(scan, weights)(
+                projected.astype(dtype), weight, state, clips, quantizer
+            )
+
+        floats = jnp.float32(projected), jnp.float32(recurrent)
+        return jax.tree.leaves(jax.jit(jax.grad(value, (0, 1, 2, 3)))(*floats, state, clips))
+
+    half, single = gradients(lstm_scan, jnp.bfloat16), gradients(plain_scan, jnp.float32)
+    for found, expected in zip(half, single, strict=True):
+        # Some roundings of 2**-9 in each of six frames.
+        assert np.linalg.norm(found - expected) < 0.02 * np.linalg.norm(expected)

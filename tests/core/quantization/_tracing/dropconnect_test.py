@@ -11,6 +11,7 @@ import pytest
 
 import gossamer
 from gossamer.core.jax_tools.jaxprs import WEIGHT_BASIS, walk
+from gossamer.speech.networks.lstm import LSTM
 
 from ....arrays import draw
 from ....cli._devices.stand_ins import as_on_a_gpu
@@ -129,6 +130,39 @@ def test_each_device_may_draw_its_own_mask():
 
     actual = jax.jit(run)(PARAMS, masks)
     np.testing.assert_allclose(actual[1], jax.jit(network)(PARAMS, INPUTS, masks[1]), atol=ATOL)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("is_accelerated", [False, True])
+@pytest.mark.parametrize("axis_type", ["Auto", "Explicit"])
+def test_an_lstm_in_bfloat16_has_the_same_gradients_on_a_sharded_batch(
+    axis_type, is_accelerated, monkeypatch
+):
+    if is_accelerated:
+        monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    layer, x = LSTM(32, dropconnect=0.25, dtype=jnp.bfloat16), draw(4, 3, 32)
+    params = jax.tree.map(lambda x: draw(*x.shape) / 6, jax.eval_shape(layer.init, KEY, x))
+
+    @gossamer.quantize
+    def network(params, x):
+        paddings, zeros = jnp.zeros_like(x[..., 0]), jnp.zeros_like(x[None, :, 0])  # sharded as x
+        return layer.apply(
+            params, x, paddings, state=(zeros, zeros), deterministic=False, rngs=KEY
+        )[0]
+
+    def gradient(network):
+        return jax.jit(jax.grad(lambda w, x: network(w, x).sum(dtype=jnp.float32)))
+
+    expected = gradient(network)(params, x)
+    with jax.set_mesh(jax.make_mesh((2,), ("data",), (jax.sharding.AxisType[axis_type],))):
+        if axis_type == "Auto":
+            network = jax.shard_map(
+                network, in_specs=(jax.P(), jax.P("data")), out_specs=jax.P("data")
+            )
+        actual = jax.device_get(gradient(network)(params, jax.device_put(x, jax.P("data"))))
+    for found, wanted in zip(jax.tree.leaves(actual), jax.tree.leaves(expected), strict=True):
+        # Each device rounds its part of a sum to bfloat16.
+        assert np.linalg.norm(found - wanted) < 0.02 * np.linalg.norm(wanted)
 
 
 @pytest.mark.parametrize(
