@@ -11,8 +11,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.jax_tools import varying
 from .._sharding import per_example, shard_like, take
+from . import _loops
 
 # Two independent halves, since JAX has no 64-bit integers by default. Any odd numbers will do.
 _LABEL_FACTORS = np.array([0x9E3779B1, 0x27D4EB2F], np.uint32)
@@ -81,8 +81,11 @@ def trace_back(
 
     batch, max_steps, _ = history.tokens.shape
     blanks = jnp.full((batch, max_steps, places.shape[1]), blank_id, jnp.int32)
-    start = shard_like((num_steps, places, blanks), history.tokens)
-    _, _, paths = varying.while_loop(lambda carry: carry[0] > 0, step_back, start)
+    # The loop must not pass step 0, so it begins earlier, with steps that are on no path. Beyond
+    # the history these write a blank into its last row, which is on no path either.
+    first_step = num_steps + -num_steps % _loops.steps_per_test()
+    start = shard_like((first_step, places, blanks), history.tokens)
+    _, _, paths = _loops.repeat_while(lambda carry: carry[0] > 0, step_back, start)
     return per_example(jax.vmap(remove_blanks, in_axes=1), paths)
 
 

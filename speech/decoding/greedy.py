@@ -27,12 +27,12 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ...core.jax_tools import varying
 from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..runtime.transcriber import durations as timing
 from ..runtime.transcriber.label_limits import LabelLimits
 from ..text import resolve_blank_id
+from . import _loops
 from .beam import Joiner, PredictorStep, check, find_blank, select_rows, split_logits
 
 
@@ -184,7 +184,7 @@ def greedy_decode(
         frames=jnp.zeros((batch, room), jnp.int32),
         scores=jnp.zeros(batch),
     )
-    search = varying.while_loop(
+    search = _loops.repeat_while(
         lambda search: jnp.any(is_active(search)), step, shard_like(start, encoded)
     )
     padded = jnp.arange(room)[None] >= search.num_labels[:, None]

@@ -6,6 +6,8 @@ import jax
 import numpy as np
 import pytest
 
+from gossamer.core.jax_tools import accelerators
+
 from .beam_cases import VOCABULARY, build, random_frames, random_model, read
 
 
@@ -172,3 +174,20 @@ def test_agrees_with_a_time_synchronous_search():
             assert labels == expected[0][0]
             # The two prune, and bound the labels, differently: less than a hundredth of the mass.
             assert score == pytest.approx(expected[0][1], abs=1e-2)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("max_labels", [2, 5])  # The history has 13 or 16 rows.
+def test_an_accelerators_further_steps_change_nothing(max_labels, monkeypatch):
+    monkeypatch.setattr(accelerators, "find_platform", lambda: "gpu")
+    run = build.__wrapped__(beam=5, fused=True, max_labels=max_labels)  # not the CPU's trace
+    lengths = (11, 6, 1, 0)
+    for seed in range(5):
+        model = random_model(seed, blank_bias=seed - 3.0)
+        encoded, paddings = random_frames(seed, lengths)
+        found = jax.device_get(run(model, encoded, paddings))
+        for row, length in enumerate(lengths[:3]):
+            expected = search_dictionaries(model, encoded[row, :length], 5, max_labels, fused=True)
+            check_lists(read(found, row), [pair[:2] for pair in expected])
+            labels, _, times = expected[0]
+            assert found.frames[row, 0, : len(labels)].tolist() == list(times)

@@ -8,6 +8,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.jax_tools import accelerators
 from gossamer.speech.decoding.greedy import greedy_decode
 
 VOCABULARY, SIZE, BATCH, FRAMES = 5, 8, 4, 11
@@ -117,6 +118,14 @@ def test_agrees_with_the_textbook_loop(blank_bias, max_symbols, lookahead):
     )
     assert hypotheses.labels.shape == (BATCH, FRAMES * (max_symbols or 4))
     check(hypotheses, model, encoded, LENGTHS, max_symbols, None)
+
+
+@pytest.mark.slow
+def test_an_accelerators_steps_after_the_end_change_nothing(monkeypatch):
+    monkeypatch.setattr(accelerators, "find_platform", lambda: "gpu")
+    model = random_model(0, -1.0)
+    encoded, paddings = random_frames(0)
+    check(decode(model, encoded, paddings, max_labels=3), model, encoded, LENGTHS, None, 3)
 
 
 @pytest.mark.slow
