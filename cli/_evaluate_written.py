@@ -5,9 +5,13 @@ import time
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
+from ..core.audio import reading, segments
 from ..core.guards.texts import show
-from ..speech import api, audio
+from ..speech import api
 from ..speech.corpora import learned, manifest_file
+from ..speech.corpora.records import Row
 from ..speech.scoring.whisper_normalizer import normalize
 from ..speech.scoring.word_error import word_error_rate
 from ..speech.training import held_out
@@ -51,7 +55,7 @@ def _score(
     rate = recognizer.sample_rate
     pairs, audio_seconds, compute_seconds = [], 0.0, 0.0
     for row, columns in rows:
-        samples = audio.read(row.path, rate, start=row.start, end=row.end, channel=row.channel)
+        samples = _read_samples(row, rate)
         start = time.perf_counter()
         transcription = recognizer.transcribe(samples, rate)
         compute_seconds, audio_seconds = (
@@ -73,6 +77,22 @@ def _score(
         f"real-time factor {compute_seconds / audio_seconds:.3g}"
     )
     return 0
+
+
+def _read_samples(row: Row, sample_rate: int) -> np.ndarray:
+    """Reads the audio of a row, which may end slightly after its recording, as in training."""
+    segment = segments.Segment(row.start, row.end, row.channel)
+    ((_, samples),) = segments.read(
+        row.path,
+        [segment],
+        sample_rate,
+        max_seconds=reading.MAX_SECONDS,
+        whole=True,
+        checks_end=False,
+    )
+    if isinstance(samples, reading.AudioError):
+        raise samples
+    return samples
 
 
 def _read_rows(path: Path, model: str, split: str) -> list[tuple[Any, dict[str, Any]]]:

@@ -1,14 +1,14 @@
-"""Texts as they are written: how their numerals may be spoken.
+"""Texts as they are written: their training targets, and how their numerals may be spoken.
 
-Training takes the likeliest reading of each numeral, and scoring and alignment accept any. The
+A text does not tell whether "1984" was a year, a count or a code. So a target spells out only what
+has one reading, and keeps the rest as written; scoring and alignment accept any usual reading. The
 words of a number come from num2words; this module knows what surrounds them, as in prices, dates
-and times. Outside English it reads only plain numbers, prices and percentages, and only in
-languages whose cardinals hardly inflect. Other numerals keep their digits.
+and times. Outside English it knows the readings of plain numbers, prices and percentages, in
+languages whose cardinals hardly inflect.
 
-A reading is one way to speak a numeral, in words; to read a numeral is to list its readings. A code
-is a string of digits that is spoken digit by digit, such as a PIN. A scale is a word such as
-"million". `normalize` converts a text to lower case without punctuation, and in English spells
-remaining digits one by one.
+A reading is one way to speak a numeral or a symbol, in words. A code is a string of digits that is
+spoken digit by digit, such as a PIN. A scale is a word such as "million". `normalize` converts a
+text to lower case without punctuation, and in English spells remaining digits one by one.
 """
 
 import dataclasses
@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from ..core.guards import extras
-from .text import INVISIBLE, normalize
+from .text import INVISIBLE, SYMBOL, has_numerals, normalize, normalize_words, remove_marks
 
 with extras.needed("speech"):
     from num2words import num2words
@@ -28,31 +28,51 @@ Unit = tuple[str, list[str]]
 _MAX_DIGITS = 15  # a longer number is read digit by digit
 _CONTEXT = 24  # characters before or after a numeral, in which a month or a cue is looked for
 _FRACTIONS = dict(zip("¼½¾⅓⅔⅛", ((1, 4), (1, 2), (3, 4), (1, 3), (2, 3), (1, 8)), strict=True))
-_HAS_NUMERAL = re.compile(f"[0-9{''.join(_FRACTIONS)}]")
+_MAX_READINGS = 16  # of a word such as "24/7", whose numerals multiply them
 
 
-def has_numerals(text: str) -> bool:
-    """Tells whether a text has a digit, or a fraction such as ½."""
-    return _HAS_NUMERAL.search(text) is not None
+def make_target(text: str, language: str) -> str:
+    """Normalizes a transcript for training, without guessing how it was spoken.
+
+    English spells out the whole numbers below 100, also as ordinals, prices and percentages, and
+    the symbols that have one name. All other numerals and symbols stay as written. Marks such as
+    ``[noise]`` are left out.
+
+    Example:
+        >>> from gossamer.speech._written import make_target
+        >>> make_target("R&D cost $25 in 1984.", "en")
+        'r and d cost twenty five dollars in 1984'
+    """
+    text = remove_marks(INVISIBLE.sub("", text))
+    if not has_numerals(text):  # as most texts; this takes half the time
+        return normalize(text, language=language)
+    if language == "en":
+        text = _ENGLISH.sub(_spell_if_unambiguous, text)
+    return normalize_words(text, language)
 
 
 def spell(text: str, language: str) -> str:
-    """Normalizes a text, with each numeral in its likeliest reading.
+    """Normalizes a text with each numeral in its likeliest reading, where only words will do.
 
     Example:
         >>> from gossamer.speech._written import spell
-        >>> spell("It costs $25.", "en")
-        'it costs twenty five dollars'
+        >>> spell("Born in 1984.", "en")
+        'born in nineteen eighty four'
     """
-    if not has_numerals(text):
-        return normalize(text, language=language)
     return " ".join(readings[0] for _, readings in split(text, language))
 
 
-def split(text: str, language: str) -> list[Unit]:
-    """Splits a text into normalized words and written numerals, each with its readings.
+def list_readings(word: str, language: str) -> list[str]:
+    """Lists the usual ways to say a word of a target, such as "401k", the likeliest first."""
+    combinations = itertools.product(*(readings for _, readings in split(word, language)))
+    return [" ".join(words) for words in itertools.islice(combinations, _MAX_READINGS) if words]
 
-    "Gate 7" gives ``[("gate", ["gate"]), ("7", ["seven"])]``.
+
+def split(text: str, language: str, *, reads_symbols: bool = True) -> list[Unit]:
+    """Splits a text into normalized words and written numerals and symbols, each with its readings.
+
+    "Gate 7" gives ``[("gate", ["gate"]), ("7", ["seven"])]``. Without `reads_symbols`, a symbol
+    that belongs to no numeral is dropped.
     """
     text = INVISIBLE.sub("", text)
     units, position = [], 0
@@ -61,6 +81,8 @@ def split(text: str, language: str) -> list[Unit]:
         units.extend((word, [word]) for word in normalize(passage, language=language).split())
 
     for numeral, readings in _find_numerals(text, language):
+        if numeral.lastgroup == "symbol" and not (reads_symbols and readings):
+            continue
         add_words(text[position : numeral.start()])
         normalized = (normalize(reading, language=language) for reading in readings)
         units.append((numeral[0], list(dict.fromkeys(normalized))))
@@ -69,7 +91,7 @@ def split(text: str, language: str) -> list[Unit]:
     return units
 
 
-def _find_numerals(text: str, language: str) -> Iterator[tuple[re.Match[str], Iterable[str]]]:
+def _find_numerals(text: str, language: str) -> Iterator[tuple[re.Match[str], list[str]]]:
     """Yields each numeral of a text with its readings; nothing for an unsupported language."""
     if language == "en":
         return ((numeral, _read_english(numeral)) for numeral in _ENGLISH.finditer(text))
@@ -104,9 +126,33 @@ _ENGLISH = re.compile(
         (?:(?<![-/][0-9])[-\u2013](?P=currency)?(?P<upper>{_AMOUNT})(?![-/]?[0-9]))?
         (?:\ ?(?P<scale>thousand|million|billion|trillion|(?(currency)(?<!\ )(?:k|m|bn?)|(?!)))\b)?
         (?:\ ?(?P<unit>[%¢]|°(?:[CF]\b)?|(?(currency)(?!)|[£€](?![0-9]))))?
+    | (?P<symbol>{SYMBOL})
     """,
     re.VERBOSE | re.IGNORECASE,
 )
+# The numerals that have one reading. From 100 on, speakers differ: "105" is "one hundred five",
+# "a hundred and five" or "one oh five".
+_BELOW_100 = re.compile(
+    r"[$£€¥]?[1-9]?[0-9](?:st|nd|rd|th| (?:thousand|[mb]illion|trillion))? ?[%¢£€]?", re.IGNORECASE
+)
+_SYMBOLS = {
+    "&": ["and"],
+    "@": ["at"],
+    "+": ["plus"],
+    "%": ["percent"],
+    "=": ["equals", "is", "is equal to"],
+    "#": ["number", "pound", "hash", "hashtag", "sharp"],
+    "*": ["star", "times", "asterisk"],
+    "<": ["less than", "is less than"],
+    ">": ["greater than", "is greater than", "more than"],
+    "\xd7": ["times", "by"],
+    "÷": ["divided by", "over"],
+    "°": ["degrees", "degree"],
+    "§": ["section", "paragraph"],
+    "$": ["dollars", "dollar"],
+    "£": ["pounds", "pound"],
+    "€": ["euros", "euro"],
+}
 # Of each symbol: one, several, one hundredth, and several hundredths.
 _CURRENCIES = {
     "$": ("dollar", "dollars", "cent", "cents"),
@@ -128,6 +174,11 @@ _MONTH = (
     r"\b(?:May|March|(?i:january|february|april|june|july|august|september|october|november"
     r"|december))\b"
 )
+# Beside what may be a month, in any spelling, a number may be a day: "May 5" is also "May fifth".
+_ANY_MONTH = (
+    r"(?i:\b(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?"
+    r"|sept?(?:ember)?|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)\b)"
+)
 # Words after which several digits are keys to press, or a code.
 _CODE_CUE = re.compile(
     r"\b(?:dial|press|enter|extension|ext|pin|code|password|mailbox|zip)\b(?: number| is)*\W*$",
@@ -135,14 +186,43 @@ _CODE_CUE = re.compile(
 )
 
 
+def _spell_if_unambiguous(numeral: re.Match[str]) -> str:
+    """Returns the words of a match of `_ENGLISH` if it has one reading, or else its text."""
+    if numeral["symbol"]:
+        is_unambiguous = len(_SYMBOLS.get(numeral[0], ())) == 1
+    else:
+        before, after = _find_context(numeral)
+        # As in "24/7", "1/2/2020" or "10²".
+        is_part = re.search(r"\d[-\u2013.,:/'^]?$", before) or re.match(
+            r"[-\u2013.,:/'^]?[\d²³]", after
+        )
+        is_day = _may_be_day(numeral[0], before, after)
+        is_unambiguous = _BELOW_100.fullmatch(numeral[0]) and not (is_part or is_day)
+    return f" {normalize(_read_english(numeral)[0])} " if is_unambiguous else numeral[0]
+
+
+def _find_context(numeral: re.Match[str]) -> tuple[str, str]:
+    """Returns the text just before a numeral, and the text just after it."""
+    text, (start, end) = numeral.string, numeral.span()
+    return text[max(0, start - _CONTEXT) : start], text[end : end + _CONTEXT]
+
+
+def _may_be_day(numeral: str, before: str, after: str) -> bool:
+    """Whether a numeral is a number up to 31 beside the name of a month."""
+    if not (numeral.isdecimal() and len(numeral) <= 2 and 1 <= int(numeral) <= 31):
+        return False
+    return bool(re.search(rf"{_ANY_MONTH}\.? $", before) or re.match(f" {_ANY_MONTH}", after))
+
+
 def _read_english(numeral: re.Match[str]) -> list[str]:
     """Lists the ways to say a numeral, the likeliest first; `normalize` spells remaining digits.
 
-    `numeral` is a match of `_ENGLISH`, whose named groups tell its kind: a time, a telephone
-    number, a version, a fraction, an ordinal, a plural, or else a number with its sign and unit.
+    `numeral` is a match of `_ENGLISH`, whose named groups tell its kind: a symbol, a time, a
+    telephone number, a version, a fraction, an ordinal, a plural, or else a number with its unit.
     """
-    before = numeral.string[max(0, numeral.start() - _CONTEXT) : numeral.start()]
-    after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
+    if numeral["symbol"]:
+        return _SYMBOLS.get(numeral[0], [])
+    before, after = _find_context(numeral)
     if numeral["hour"]:
         return _read_time(int(numeral["hour"]), int(numeral["minute"]), after)
     if telephone := numeral["telephone"]:  # digit by digit, or with the toll-free 800 as a number
@@ -189,12 +269,13 @@ def _read_in_context(digits: str, before: str, after: str) -> list[str]:
         # Pairs come first for likely years; 2001 to 2009 are rather "two thousand one" and so on.
         is_year = 1100 <= value < 2000 or 2010 <= value < 2100
         readings = in_pairs + readings if is_year else readings + in_pairs
-    if len(digits) <= 2 and 1 <= value <= 31:  # a day, if a month stands beside it
+    if _may_be_day(digits, before, after):
         day = num2words(value, to="ordinal")
         if re.search(f"{_MONTH} $", before):
             return [day, f"the {day}", *readings]
         if re.match(f" {_MONTH}", after):
             return [f"{day} of", f"the {day} of", day, *readings]
+        readings += [day, f"the {day}", f"{day} of", f"the {day} of"]
     if digits == "0":
         return digit_by_digit
     # A quantity of five digits is written with a comma, unless it is round.
@@ -387,7 +468,7 @@ _OTHER = re.compile(
 
 def _may_be_ordinal(numeral: re.Match[str], language: str) -> bool:
     """Whether a numeral is like the German "am 21. Mai", whose ending depends on the grammar."""
-    after = numeral.string[numeral.end() : numeral.end() + _CONTEXT]
+    _, after = _find_context(numeral)
     is_short = numeral[0].isdigit() and len(numeral[0]) <= 3
     return _LANGUAGES[language].has_dotted_ordinals and is_short and bool(re.match(r"\. \w", after))
 

@@ -1,10 +1,9 @@
 """Text normalization and the character set of recognizers.
 
-English becomes lower-case letters, apostrophe and space; digits are spelled one by one, as in
-telephone prompts ("1234" is "one two three four"). Other languages keep their letters, combining
-marks and digits in Unicode NFC, so that spelling does not depend on the editor. For transcripts,
-`_written.spell` first reads numerals as a speaker would. A ``Vocabulary`` maps characters to
-labels; 0 is the transducer's blank.
+English becomes lower-case letters, apostrophe and space. Other languages keep their letters,
+combining marks and digits in Unicode NFC, so that spelling does not depend on the editor. For
+transcripts, `_written.make_target` decides which numerals become words. A ``Vocabulary`` maps
+characters to labels; 0 is the transducer's blank.
 """
 
 import dataclasses
@@ -21,7 +20,26 @@ _DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight
 _LETTERS = str.maketrans(  # those that do not decompose into a-z and an accent
     {"ß": "ss", "æ": "ae", "œ": "oe", "ø": "o", "ł": "l", "đ": "d", "ð": "d", "þ": "th"}
 )
-_MARKS = re.compile(r"\[[^]]{0,500}+\]|<[^>]{0,500}+>|\{[^}]{0,500}+\}|\(\w+\)")
+_MARKS = re.compile(
+    r"""
+      \[[^]]{0,500}+\] | \{[^}]{0,500}+\}
+    | <(?![\s\d=])[^>]{0,500}+>             # but not "x < 5 and y > 3"
+    | \(%?[^\W\d]\w*\)                      # but not the area code "(555)"
+    | (?<!\S)%[A-Za-z][\w-]+ | \+\+\w+\+\+  # as NIST and CMU Sphinx write them
+    """,
+    re.VERBOSE,
+)
+# Signs that are spoken: of currencies, of mathematics, and a few others. The signs *, < and > also
+# stress and quote, so they count only as a word of their own, or beside a digit.
+SYMBOL = (
+    r"[&@#%‰§°№+=±\xd7÷\u2200-\u22ff$¢£¥\u20a0-\u20c0]"
+    r"|(?<!\S)[*<>](?=[.,?!]?(?!\S))|(?<=\d)[*<>]|[*<>](?=\d)"
+)
+# What `normalize_words` keeps: digits, fractions and powers; punctuation between digits; a leading
+# minus or decimal point; symbols.
+_NUMERALS_AND_SYMBOLS = re.compile(
+    r"([\d¼-¾⅐-⅞²³]+|(?<=\d)[-\u2013.,:/^](?=\d)|(?<![^\s(])(?:-\.?|\.)(?=[$£€]?\d)" f"|{SYMBOL})"
+)
 _APOSTROPHES = str.maketrans(dict.fromkeys("\u2018\u2019\u02bc\uff07`", "'"))
 
 # Characters that may stand unseen within a word: the soft hyphen, joiners and marks of direction.
@@ -42,7 +60,7 @@ def spell_digits(text: str) -> str:
 
 
 def remove_marks(text: str) -> str:
-    """Removes non-speech annotations: ``[noise]``, ``<unk>``, ``{laugh}``, ``(beep)``.
+    """Removes non-speech annotations: ``[noise]``, ``<unk>``, ``(beep)``, ``%HESITATION``.
 
     Example:
         >>> from gossamer.speech.text import remove_marks
@@ -69,20 +87,55 @@ def normalize(text: str, *, language: str = "en") -> str:
         >>> normalize("Press 5, please -- it\u2019s Zoe\u0308!")
         "press five please it's zoe"
     """
-    text = INVISIBLE.sub("", text).translate(_APOSTROPHES)
-    text = unicodedata.normalize("NFC", text).lower()
+    text = _fold(text)
     if language == "en":
-        if not text.isascii():
-            # Split accents off their letters and drop them; `_LETTERS` spells the others, as ß.
-            decomposed = unicodedata.normalize("NFKD", text)
-            plain = "".join(c for c in decomposed if not unicodedata.combining(c))
-            text = plain.translate(_LETTERS)
-        text = re.sub("[^a-z']+", " ", spell_digits(text))
-    else:
-        # Lower-casing may decompose (Turkish dotted I), hence form C once more.
-        text = unicodedata.normalize("NFC", text)
-        # Unicode's categories L, M and N are letters, combining marks and numbers.
-        text = "".join(c if c == "'" or unicodedata.category(c)[0] in "LMN" else " " for c in text)
+        text = spell_digits(_drop_accents(text))
+    return _join_words(_blank_punctuation(text, language))
+
+
+def normalize_words(text: str, language: str) -> str:
+    """Normalizes the words of a text as `normalize` does; numerals and symbols stay as written.
+
+    Example:
+        >>> from gossamer.speech.text import normalize_words
+        >>> normalize_words("R&D: up 3.5%!", "en")
+        'r&d up 3.5%'
+    """
+    parts = _NUMERALS_AND_SYMBOLS.split(_fold(text))  # The odd parts are the matches.
+    parts[::2] = [_blank_punctuation(passage, language) for passage in parts[::2]]
+    return _join_words("".join(parts))
+
+
+def has_numerals(text: str) -> bool:
+    """Tells whether a text has a numeral or a symbol, which may be spoken in several ways."""
+    return _NUMERALS_AND_SYMBOLS.search(text) is not None
+
+
+def _fold(text: str) -> str:
+    """Returns a text in lower case and form C, with one kind of apostrophe and nothing unseen."""
+    text = INVISIBLE.sub("", text).translate(_APOSTROPHES)
+    # Lower-casing may decompose (Turkish dotted I), hence form C once more.
+    return unicodedata.normalize("NFC", unicodedata.normalize("NFC", text).lower())
+
+
+def _drop_accents(text: str) -> str:
+    """Splits accents off their letters and drops them; `_LETTERS` spells the others, as ß."""
+    if text.isascii():
+        return text
+    decomposed = unicodedata.normalize("NFKD", text)
+    return "".join(c for c in decomposed if not unicodedata.combining(c)).translate(_LETTERS)
+
+
+def _blank_punctuation(text: str, language: str) -> str:
+    """Replaces by spaces whatever is no part of a word in a language."""
+    if language == "en":
+        return re.sub("[^a-z']+", " ", _drop_accents(text))
+    # Unicode's categories L, M and N are letters, combining marks and numbers.
+    return "".join(c if c == "'" or unicodedata.category(c)[0] in "LMN" else " " for c in text)
+
+
+def _join_words(text: str) -> str:
+    """Joins the words of a text by single spaces, without their quotation marks."""
     # An apostrophe is a letter inside or at the edge of a word, a quotation mark around one.
     if "'" not in text:
         return " ".join(text.split())

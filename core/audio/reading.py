@@ -83,20 +83,21 @@ def read_part(
     end: float | None,
     channel: int | None,
     max_seconds: float,
+    overshoot: float = TIME_ROUNDING,
 ) -> np.ndarray:
     """Reads one channel of an open recording from `start` to `end` seconds, at `sample_rate`.
 
     Returns ``[samples]`` float32 in [-1, 1]. Raises `AudioError` if the range lies outside the
-    recording, or is longer than `max_seconds`.
+    recording, or is longer than `max_seconds`. It may end up to `overshoot` seconds too late.
     """
-    first, last = _find_range(path, file, start, end, max_seconds)
+    first, last = _find_range(path, file, start, end, max_seconds, overshoot)
     chosen = _choose_channel(path, file.channels, channel)
     blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
     samples = np.concatenate([block[:, 0] for block in blocks])
     # Some lengths are known only after decoding, as with FFmpeg, so the range is checked again.
     # Both checks allow for the one sample by which resampling may round the length.
     actual_end = (start or 0) + (len(samples) + 1) / sample_rate
-    if file.format == FFMPEG and end is not None and end > actual_end + TIME_ROUNDING:
+    if file.format == FFMPEG and end is not None and end > actual_end + overshoot:
         raise cannot_cut(path, start, end, actual_end)
     if len(samples) > max_seconds * sample_rate + 1:
         raise _too_long(path, f"more than {max_seconds:g}", max_seconds)
@@ -242,6 +243,7 @@ def _find_range(
     start: float | None,
     end: float | None,
     max_seconds: float,
+    overshoot: float = TIME_ROUNDING,
 ) -> tuple[int, int | None]:
     """Converts `start` and `end` in seconds to frames (first, last), with `last` exclusive.
 
@@ -268,7 +270,7 @@ def _find_range(
         last = first + math.floor((max_seconds + 1) * rate)
 
     is_empty = last is not None and last <= first
-    ends_too_late = is_length_known and end is not None and end > duration + TIME_ROUNDING
+    ends_too_late = is_length_known and end is not None and end > duration + overshoot
     if first < 0 or is_empty or ends_too_late:
         raise cannot_cut(path, start, end, duration)
     if is_length_known and last is not None and last - first > max_seconds * rate:

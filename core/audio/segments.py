@@ -23,8 +23,9 @@ with extras.needed("speech"):
 
 # By which the stated length of a whole recording may be off. Toolkits round it, some to tenths.
 _ROUNDING_SECONDS = 0.1
-# By which a segment may reach beyond an MP3 file. Programs disagree on its length by some frames.
-_MP3_EXCESS_SECONDS = 0.5
+# By which a segment may end after its recording, as in Kaldi's `extract-segments`. Annotators pad
+# the last segment, and programs disagree on the length of an MP3 file by some frames.
+_OVERSHOOT_SECONDS = 0.5
 _LOSSY_FORMATS = ("OGG", "MP3")  # of libsndfile, whose decoders carry a state over a seek
 
 
@@ -44,6 +45,7 @@ def read(
     max_seconds: float,
     whole: bool,
     checks_end: bool,
+    allows_overshoot: bool = True,
 ) -> Iterator[tuple[int, np.ndarray | AudioError]]:
     """Yields each segment's index with its samples or its `AudioError`, in order of start time.
 
@@ -55,6 +57,7 @@ def read(
         whole: False stops early in concatenated files, as releases up to 0.6.0 did.
         checks_end: whether to reject a segment that reaches the end of a truncated file, or lies
             well beyond the end of an MP3 file; and to accept a rounded length of the full file.
+        allows_overshoot: whether a segment may end up to half a second after the recording.
     """
     by_start = sorted(range(len(segments)), key=lambda index: segments[index].start or 0)
     pending = collections.deque(by_start)
@@ -73,10 +76,23 @@ def read(
                 return
             while pending:
                 index = pending.popleft()
+                segment = segments[index]
+                if allows_overshoot:
+                    overshoot = _OVERSHOOT_SECONDS
+                elif checks_end and not segment.start:  # It may mean the whole recording.
+                    overshoot = _ROUNDING_SECONDS
+                else:
+                    overshoot = reading.TIME_ROUNDING
                 try:
                     with lost_sound.collect(losses):
                         result = _read_one(
-                            path, file, segments[index], sample_rate, max_seconds, losses_to_check
+                            path,
+                            file,
+                            segment,
+                            sample_rate,
+                            max_seconds,
+                            overshoot,
+                            losses_to_check,
                         )
                 except AudioError as error:
                     result, has_rejected = error, True
@@ -113,6 +129,7 @@ def _read_one(
     segment: Segment,
     sample_rate: int,
     max_seconds: float,
+    overshoot: float,
     losses: list[str] | None,
 ) -> np.ndarray:
     """Reads one segment of an open recording, as mono samples at `sample_rate`.
@@ -125,26 +142,19 @@ def _read_one(
     # `reading.read_part` expects the file at its beginning.
     if isinstance(file, soundfile.SoundFile) and file.tell():
         file.seek(0)
+    waveform = reading.read_part(
+        path, file, sample_rate, start, end, channel, max_seconds, overshoot
+    )
     if losses is None:
-        return reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
-
-    # An overlong segment is not tested, since a `Window` would buffer all of it. It fails below.
-    if not start and end and end <= max_seconds and _is_rounded_duration(file, end):
-        end = None  # The segment means the whole recording.
-    waveform = reading.read_part(path, file, sample_rate, start, end, channel, max_seconds)
+        return waveform
     actual_end = (start or 0) + len(waveform) / sample_rate
     reaches_file_end = end is None or _ends_by(file, actual_end + _ROUNDING_SECONDS)
     if reaches_file_end and losses:
         raise AudioError(f"{losses[0]}; copy it again, or leave it out.")
     # `read_part` lets a segment run past the end of an MP3 file, whose length is imprecise.
-    if end is not None and end > actual_end + _MP3_EXCESS_SECONDS:
+    if end is not None and end > actual_end + _OVERSHOOT_SECONDS:
         raise reading.cannot_cut(path, start, end, actual_end)
     return waveform
-
-
-def _is_rounded_duration(file: OpenRecording, seconds: float) -> bool:
-    """Whether `seconds` is the recording's duration rounded up, such as 3.2 for 3.14 s."""
-    return _ends_by(file, seconds) and not _ends_by(file, seconds - _ROUNDING_SECONDS)
 
 
 def _ends_by(file: OpenRecording, seconds: float) -> bool:

@@ -40,6 +40,7 @@ class TableRules(enum.IntEnum):
     V0_4 = 4
     V0_11 = 5
     V0_12 = 6
+    V0_13 = 7
 
     @property
     def reads_quotes(self) -> bool:
@@ -132,6 +133,19 @@ class TableRules(enum.IntEnum):
         """
         return self >= TableRules.V0_12
 
+    @property
+    def keeps_numerals(self) -> bool:
+        """Whether a transcript keeps "1984" and "=" as written, and ``%HESITATION`` is no word.
+
+        Otherwise numerals are spelled out, see `reads_numerals`, and symbols are dropped.
+        """
+        return self >= TableRules.V0_13
+
+    @property
+    def allows_overshoot(self) -> bool:
+        """Whether a segment may end slightly after its recording; otherwise its row is unusable."""
+        return self >= TableRules.V0_13
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text
@@ -147,4 +161,4 @@ class TableRules(enum.IntEnum):
         return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)
 
 
-CURRENT_RULES = TableRules.V0_12
+CURRENT_RULES = TableRules.V0_13

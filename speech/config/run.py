@@ -37,9 +37,9 @@ class DataConfig:
     """Training data: `prompts` (bundled telephone prompts) or the path of a manifest of
     recordings."""
     language: str | None = None
-    """Language code for normalizing all of a manifest's transcripts. `en` spells out numerals and
-    keeps the letters a-z; any other code keeps all letters. Defaults to the manifest's column
-    `language`, else to the initial model's language, else to `en`."""
+    """Language code for normalizing all of a manifest's transcripts. `en` keeps the letters a-z
+    and spells out numbers below 100; any other code keeps all letters. Defaults to the manifest's
+    column `language`, else to the initial model's language, else to `en`."""
     on_error: Literal["raise", "skip"] = "raise"
     """Whether an unusable manifest line raises an error or is skipped with a warning."""
     sample_rate: int = 8000

@@ -165,6 +165,7 @@ def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, byt
         max_seconds=reading.max_seconds,
         whole=reading.whole and not ends_early,
         checks_end=reading.checks_recordings,
+        allows_overshoot=reading.allows_overshoot,
     )
     for index, waveform in waveforms:
         row = rows[index]

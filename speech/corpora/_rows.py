@@ -48,6 +48,8 @@ class Reading:
     follows_timestamps: bool = dataclasses.field(default=True, repr=False)
     # False accepts recordings that are cut off, or too short for their texts, as 0.11.0 did.
     checks_recordings: bool = dataclasses.field(default=True, repr=False)
+    # False rejects a segment that ends slightly after its recording, as releases up to 0.12.0 did.
+    allows_overshoot: bool = dataclasses.field(default=True, repr=False)
 
     def by_rules(self, rules: TableRules) -> "Reading":
         """Returns a copy that decodes audio as the release of `rules` did.
@@ -59,6 +61,7 @@ class Reading:
             whole_media=rules.decodes_with_pyav,
             follows_timestamps=rules.follows_timestamps,
             checks_recordings=rules.checks_recordings,
+            allows_overshoot=rules.allows_overshoot,
         )
 
 
@@ -70,7 +73,7 @@ def folder_name(label: str, rows: Sequence[Row], reading: Reading) -> str:
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
     """Returns the cache key of decoded audio: a hash of the options, the rows and their files.
 
-    A file counts by its size and modification time. Four options of `reading` are missing from its
+    A file counts by its size and modification time. Five options of `reading` are missing from its
     repr, since they turn on fixes that later releases made to decoding. Each is hashed only if it
     can affect one of these files, so that all other caches of earlier releases stay valid.
     """
@@ -84,6 +87,8 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"timestamps")
     if reading.checks_recordings and _may_fail_checks(rows):
         digest.update(b"checked")
+        if reading.allows_overshoot and reading.on_error == "skip":  # It keeps more rows.
+            digest.update(b"overshoot")
     file_stamps = {path: _describe_size_and_mtime(path) for path in paths}
     for row in rows:
         digest.update(repr(row).encode() + file_stamps[row.path])

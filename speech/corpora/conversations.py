@@ -19,7 +19,7 @@ from ...core.audio.reading import AudioError
 from ...core.files import folder_walk, whole_file
 from ...core.guards import extras, texts
 from ...core.guards.paths import as_bytes
-from .._written import spell
+from .._written import make_target
 
 with extras.needed("speech"):
     import soundfile
@@ -126,7 +126,7 @@ def gather(
     missing: set[str] = set()
     for segment in segments:
         path = recordings.get(segment.recording.lower())
-        text = spell(segment.text, "en")
+        text = make_target(segment.text, "en")
         if path is None:
             missing.add(segment.recording)
             result.left_out["no recording"] += 1

@@ -69,12 +69,14 @@ class Utterances(Sequence[Utterance]):
         texts: normalized texts.
         moments: by an utterance's name, the mean and variance ``[2, filters]`` of the log-mel
             energies of its side, if a run normalizes by those.
+        language: code of the texts, by which scoring reads their numerals; "und" if unknown.
     """
 
     read: Callable[[int], Utterance]
     seconds: np.ndarray
     texts: tuple[str, ...]
     moments: Mapping[str, np.ndarray] | None = dataclasses.field(default=None, repr=False)
+    language: str = "und"
 
     @classmethod
     def of(cls, utterances: Iterable[Utterance]) -> "Utterances":
@@ -103,7 +105,7 @@ class Utterances(Sequence[Utterance]):
     def select(self, indices: Sequence[int]) -> "Utterances":
         """Returns the utterances at some indices, without loading them."""
         seconds, texts = self.seconds[list(indices)], tuple(self.texts[i] for i in indices)
-        return Utterances(_Chosen(self.read, indices), seconds, texts, self.moments)
+        return Utterances(_Chosen(self.read, indices), seconds, texts, self.moments, self.language)
 
     def moments_of(self, some: Iterable[Utterance]) -> list[np.ndarray] | None:
         """Returns the normalization statistics of each utterance in `some`, if there are any.
@@ -173,11 +175,17 @@ class Corpus:
     speakers: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False, compare=False)
 
     def find_sources(self) -> list[learned.Source]:
-        """Returns the content hash, time range, speaker and split of each of `rows`.
+        """Returns the fingerprints, time range, speaker and split of each of `rows`.
 
-        A saved model stores them in hashed form, to recognize its training data; see `learned`.
+        A model's record of its training data is made from them; see `learned`.
         """
         return learned.find_sources(self.rows, self.speakers, self.prepared)
+
+    def in_language(self, language: str) -> "Corpus":
+        """Returns the corpus with the code of its language in each split."""
+        parts = self.train, self.dev, self.test
+        train, dev, test = (dataclasses.replace(part, language=language) for part in parts)
+        return dataclasses.replace(self, train=train, dev=dev, test=test)
 
     def with_splits(self, splits: Sequence[str]) -> "Corpus":
         """Redistributes the utterances: manifest row i moves to the split ``splits[i]``.
@@ -215,6 +223,7 @@ class Corpus:
             seconds=np.concatenate([part.seconds for part in parts]),
             texts=tuple(text for part in parts for text in part.texts),
             moments=self.test.moments,
+            language=self.test.language,
         )
         empty = Utterances.of(())
         return dataclasses.replace(

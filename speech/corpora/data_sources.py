@@ -15,7 +15,7 @@ import numpy as np
 from ...core.audio import reading
 from ...core.guards import limits
 from ..config.run import DataConfig
-from ..text import Vocabulary, remove_marks
+from ..text import Vocabulary
 from . import manifest_file, records, source_index, speech_rate
 from .corpus import Corpus, Utterance, Utterances
 from .source_index import Index
@@ -84,7 +84,7 @@ class _Reader:
             )
         samples, text = (example[column] for column in self.columns)
         language, rules = self.config.text_language, self.config.table_rules
-        text = manifest_file.normalize_by_rules(remove_marks(_to_text(text)), language, rules)
+        text = manifest_file.make_target(_to_text(text), language, rules)
         waveform = _to_waveform(np.asarray(samples), self.source_rate, self.config.sample_rate)
         return Utterance(f"{self.split}/{position}", text, waveform, self.config.sample_rate)
 
@@ -93,8 +93,8 @@ class _Reader:
         utterance = self.load(position)
         if not utterance.text:
             raise ValueError("the text has no words; check `language`")
-        if self.vocabulary is not None and (unknown := self.vocabulary.unknown(utterance.text)):
-            raise ValueError(f"the text has {unknown!r}, which `vocabulary` lacks")
+        if self.vocabulary is not None:
+            manifest_file.check_letters(utterance.text, self.vocabulary)
         seconds = len(utterance.waveform) / utterance.sample_rate
         if excess := speech_rate.describe_excess(utterance.text, seconds):
             raise ValueError(f"{excess}; correct the text or `source_rate`")
@@ -174,8 +174,10 @@ def _to_waveform(samples: np.ndarray, source_rate: int, sample_rate: int) -> np.
     if not samples.size or samples.shape not in ((samples.size,), (samples.size, 1)):
         raise ValueError(f"the audio must be one channel of samples, got the shape {samples.shape}")
     if samples.dtype.kind == "i":
-        # tensorflow-datasets stores 16-bit samples in wider integers, by default in int64.
-        samples = samples / -float(np.iinfo(np.int16).min)
+        # The type does not tell the scale: tensorflow-datasets stores 16-bit samples in int64.
+        samples = samples / 2**15
+        if np.abs(samples).max() > reading.LOUDEST:  # They cannot be 16-bit, so they are 32-bit.
+            samples = samples / 2**16
     return np.concatenate([*reading.convert_samples([samples], source_rate, sample_rate)])[:, 0]
 
 

@@ -36,9 +36,9 @@ def log_changes(path: str | os.PathLike[str], changed: Mapping[int, str]) -> Non
     first = next(iter(changed.values()))
     # In a long line, the words that lose letters show the change better than its beginning does.
     example = " ".join(filter(loses_letters, first.split())) or first
-    # `_written.spell` is the English normalization; `:.80` cuts a text at 80 characters.
+    # `make_target` is the English normalization; `:.80` cuts a text at 80 characters.
     message = (
         f"{path}: English rules change the text of {name_lines(list(changed))}, such as "
-        f"{example!r:.80} to {_written.spell(example, 'en')!r:.80}; {REMEDY}."
+        f"{example!r:.80} to {_written.make_target(example, 'en')!r:.80}; {REMEDY}."
     )
     user_warnings.log(texts.one_line(message))

@@ -15,7 +15,7 @@ import pathlib
 from collections.abc import Iterable, Sequence
 
 from ...core.files import whole_file
-from .._written import spell
+from .._written import make_target
 from . import conversations, fisher, hub5, sclite, switchboard
 from .conversations import Gathered
 
@@ -84,9 +84,7 @@ def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
         gathered.extend(from_fisher)
         sentences += [row.segment.text for row in from_fisher.rows]
     else:
-        sentences += [
-            text for text in (spell(segment.text, "en") for segment in fisher_segments) if text
-        ]
+        sentences += filter(None, (make_target(segment.text, "en") for segment in fisher_segments))
     folder = pathlib.Path(folder)
     folder.mkdir(parents=True, exist_ok=True)
     if with_hub5:

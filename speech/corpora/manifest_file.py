@@ -29,13 +29,14 @@ from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.files.text_file import NAMED, name_lines, tell
 from .. import _written
 from ..languages import find_code
-from ..text import INVISIBLE, Vocabulary, normalize, remove_marks
+from ..text import INVISIBLE, Vocabulary, has_numerals, normalize, remove_marks
 from . import english_rules
 from .list_formats import Columns, Lines, open_list
 from .records import SPLITS, Row
 
 SplitBy = Literal["speakers", "texts"]
 MIXED = "mul"  # the code of ISO 639-2 for several languages
+_MARKS_UP_TO_0_12 = re.compile(r"\[[^]]{0,500}+\]|<[^>]{0,500}+>|\{[^}]{0,500}+\}|\(\w+\)")
 
 
 class ManifestError(ValueError):
@@ -98,7 +99,7 @@ def read(
             row_language = choose_language(columns, language)
             row = make_row(path, number, columns, row_language, rules)
             if vocabulary is not None:
-                _check_letters(row.text, vocabulary)
+                check_letters(row.text, vocabulary)
         except ValueError as error:
             faults.append(f"line {number}: {error}")
             continue
@@ -130,13 +131,16 @@ def read(
     return rows
 
 
-def _check_letters(text: str, vocabulary: Vocabulary) -> None:
+def check_letters(text: str, vocabulary: Vocabulary) -> None:
     """Raises `ValueError` if a normalized text has a character that the model cannot output."""
-    if unknown := vocabulary.unknown(text):
-        raise ValueError(
-            f"`text` has {unknown!r}, which is none of the letters "
-            f"{''.join(vocabulary.characters)!r} of the model; leave the line out."
-        )
+    if not (unknown := vocabulary.unknown(text)):
+        return
+    word = next((word for word in text.split() if vocabulary.unknown(word)), text)
+    remedy = "write it in words, as it was spoken" if has_numerals(word) else "correct it"
+    raise ValueError(
+        f"`text` has {unknown!r}, which is none of the letters {''.join(vocabulary.characters)!r} "
+        f"of the model's `vocabulary`, as in {word!r:.40}; {remedy}, or leave the row out."
+    )
 
 
 def _rename_duplicate(row: Row, line_number: int, taken_names: set[str]) -> Row:
@@ -272,7 +276,7 @@ def make_row(
         if not isinstance(columns.get(column), str):
             cell = columns.get(column)
             raise ValueError(f"`{column}` must be text, got {cell!r:.80}; fill it in.")
-    text = normalize_by_rules(remove_marks(columns["text"]), language, rules)
+    text = make_target(columns["text"], language, rules)
     if not text:
         cell = columns["text"]
         if english_rules.loses_letters(remove_marks(cell)):
@@ -296,14 +300,27 @@ def make_row(
     )
 
 
-def normalize_by_rules(text: str, language: str, rules: TableRules) -> str:
-    """Normalizes a text by `rules`, so that a resumed run keeps the texts that it began with."""
+def make_target(text: str, language: str, rules: TableRules) -> str:
+    """Returns a transcript's training target by `rules`, so that a resumed run keeps its texts."""
+    if rules.keeps_numerals:
+        return _written.make_target(text, language)
+    return normalize_as_before(remove_marks_by_rules(text, rules), language, rules)
+
+
+def remove_marks_by_rules(text: str, rules: TableRules) -> str:
+    """Removes what the release of `rules` took for non-speech annotations."""
+    return remove_marks(text) if rules.keeps_numerals else _MARKS_UP_TO_0_12.sub(" ", text)
+
+
+def normalize_as_before(text: str, language: str, rules: TableRules) -> str:
+    """Normalizes a text for a run of release 0.12.0 or earlier, which spelled out all numerals."""
     # Under older rules, an invisible character such as a soft hyphen splits its word.
     if not rules.ignores_soft_hyphens:
         text = INVISIBLE.sub(" ", text)
-    if rules.reads_numerals:  # "25" is "twenty five"; under older rules, "two five"
-        return _written.spell(text, language)
-    return normalize(text, language=language)
+    if not rules.reads_numerals:  # "25" is "two five"
+        return normalize(text, language=language)
+    units = _written.split(text, language, reads_symbols=False)
+    return " ".join(readings[0] for _, readings in units)
 
 
 def _parse_seconds(columns: Columns, column: str) -> float | None:

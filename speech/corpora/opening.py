@@ -6,7 +6,7 @@ the rules by which it is parsed.
 
 import dataclasses
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal
 
@@ -26,7 +26,7 @@ def open_data(
     *,
     sample_rate: int = 8000,
     language: str | None = None,
-    vocabulary: Vocabulary | None = None,
+    vocabulary: Vocabulary | Iterable[str] | None = None,
     on_error: Literal["raise", "skip"] = "raise",
     columns: tuple[str, str] = ("speech", "text"),
     source_rate: int | None = None,
@@ -40,14 +40,17 @@ def open_data(
             - the path of a manifest with the columns ``audio`` and ``text``. Without a column
               ``split``, a fifth of the speakers is held out. The audio is decoded once, and cached;
             - random-access data sources under the keys "train", "dev" and "test", such as those of
-              ``tfds.data_source``. Integer samples are read as 16-bit audio. If a source's
-              ``repr`` names its content, its texts and lengths are cached;
+              ``tfds.data_source``. Integer samples are 16-bit audio, or 32-bit if they are too
+              large for that. If a source's ``repr`` names its content, its texts and lengths are
+              cached;
             - the data options of a run, as the training commands pass them. These replace the
               other arguments, except `vocabulary`.
         sample_rate: rate in Hz to which all recordings are resampled.
         language: language code of all texts; by default a manifest's column ``language``, or else
-            "en", which keeps the letters a to z and spells numerals. Others keep all letters.
-        vocabulary: the labels of a trained model; by default all characters of the texts.
+            "en", which keeps the letters a to z and spells numbers below 100. Others keep all
+            letters. Any other numeral stays as written.
+        vocabulary: the labels of a trained model, or the characters to accept, as a string or a
+            list, which are labeled in sorted order; by default all characters of the texts.
         on_error: whether an unusable recording or text is an error, or is skipped with a warning.
             Examples are a truncated recording, and a text that nobody could speak in its time.
         columns: for data sources, the keys of an example's samples and of its text.
@@ -64,8 +67,11 @@ def open_data(
         >>> corpus.dev[0].text, len(corpus.vocabulary)
         ('all circuits are busy now', 29)
     """
+    if not isinstance(vocabulary, Vocabulary | None):
+        vocabulary = _make_vocabulary(vocabulary)
     if isinstance(source, DataConfig):
-        return _read(source, vocabulary).corpus
+        opened = _read(source, vocabulary)
+        return opened.corpus.in_language(opened.language)
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
     config = DataConfig(
@@ -81,7 +87,7 @@ def open_data(
         # `text_language` is `language`, or "en" if none was given.
         config = dataclasses.replace(config, language=config.text_language)
         opened = data_sources.read(source, config, vocabulary, columns, source_rate)
-        return dataclasses.replace(opened, data_config=config)
+        return dataclasses.replace(opened.in_language(config.text_language), data_config=config)
     if not isinstance(source, str | os.PathLike):
         raise TypeError(
             "`source` must be a path, or data sources by split, as in {'train': source}; got "
@@ -90,14 +96,26 @@ def open_data(
     opened = _read(dataclasses.replace(config, corpus=os.fspath(source)), vocabulary)
     config = dataclasses.replace(
         config,
-        # `save` stores this configuration in the model, so a digest replaces the path.
-        corpus=private_paths.hide_corpus(os.fspath(source)),
+        # `save` stores this configuration in the model, so only a bundled corpus is named.
+        corpus="prompts" if os.fspath(source) == "prompts" else private_paths.HIDDEN,
         language=opened.language,
         # Hashes of the training recordings, by which evaluation later keeps them out of its test
         # set. They are cached for a large manifest, and otherwise computed here.
         learned=opened.learned or learned.describe(opened.corpus.find_sources()),
     )
-    return dataclasses.replace(opened.corpus, data_config=config)
+    return dataclasses.replace(opened.corpus.in_language(opened.language), data_config=config)
+
+
+def _make_vocabulary(characters: Iterable[str]) -> Vocabulary:
+    """Makes a vocabulary of a user's characters, whose labels follow their sorted order."""
+    listed = list(characters) if isinstance(characters, Iterable) else [characters]
+    others = [item for item in listed if not isinstance(item, str) or len(item) != 1]
+    if others or not listed:
+        raise ValueError(
+            "`vocabulary` must be that of a model or a corpus, or single characters without the "
+            f"blank, got {others or listed!r:.80}."
+        )
+    return Vocabulary.of(listed)
 
 
 def _read(config: DataConfig, vocabulary: Vocabulary | None) -> reopening.Opened:

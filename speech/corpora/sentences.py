@@ -17,6 +17,7 @@ import numpy as np
 
 from ...core.files import table_file, whole_file
 from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ...core.guards import texts, user_warnings
 from ...core.training.numbered_batches import NumberedBatches
 from ..audio.waveform_batches import pad_rows
 from ..text import Vocabulary
@@ -105,7 +106,7 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
 
     Args:
         sentences: normalized texts.
-        vocabulary: their characters; a sentence with any other is left out.
+        vocabulary: their characters; a sentence with any other is left out, with a notice.
 
     Returns:
         Arrays of int32 labels, none empty.
@@ -113,6 +114,7 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
     Raises:
         ValueError: if every sentence has unknown characters.
     """
+    left_out = [sentence for sentence in sentences if vocabulary.unknown(sentence)]
     encoded = [
         labels[:LONGEST]  # a tokenizer adds a label before the first character
         for sentence in sentences
@@ -123,8 +125,15 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
     if not encoded:
         raise ValueError(
             f"`text` must be written in the labels {''.join(vocabulary.characters)!r}, but no "
-            "sentence is; name a recognizer of its language by `--labels-of`."
+            "sentence is; name a recognizer of its language by `--labels-of`, and write "
+            "numerals in words."
         )
+    if left_out:
+        message = (
+            f"{len(left_out)} of {len(sentences)} sentences are left out, since the recognizer "
+            f"cannot write them, such as {left_out[0]!r:.80}; write numerals and symbols in words."
+        )
+        user_warnings.log(texts.one_line(message))
     return encoded
 
 
@@ -201,7 +210,9 @@ def _read_source(source: str, language: str | None, rules: TableRules) -> list[s
         numbered = enumerate(lines, start=1)
         changed = {number: line for number, line in numbered if english_rules.loses_letters(line)}
         english_rules.log_changes(path, changed)
-    return [manifest_file.normalize_by_rules(line, language, rules) for line in lines]
+    if not rules.keeps_numerals:  # Earlier releases took the marks of a plain text for words.
+        return [manifest_file.normalize_as_before(line, language, rules) for line in lines]
+    return [manifest_file.make_target(line, language, rules) for line in lines]
 
 
 def _read_lines(source: str) -> list[str]:

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ...core.files import table_file, whole_file
 from ...core.guards import extras
-from ..text import normalize, remove_marks
+from ..text import normalize_words, remove_marks
 
 SILENCE = "SIL"
 
@@ -183,7 +183,8 @@ def _read_rows(
             f"{os.fspath(path)}: must be a dictionary ({whole_file.reason(error)})."
         ) from None
     for number, line in enumerate(text.split("\n"), start=1):
-        line = _COMMENT.sub("", line) if "#" in line else line
+        # `write` makes no comments, and "#" may be a word.
+        line = _COMMENT.sub("", line) if "#" in line and language is not None else line
         if not line.startswith(";;;") and (fields := line.split()):
             yield number, fields
 
@@ -202,7 +203,7 @@ def _normalize(entry: str, language: str) -> str:
     """A normalized word, empty for a noise; plain ASCII words take a fast path."""
     if entry.isascii() and entry.isalpha():
         return entry.lower()
-    return normalize(remove_marks(entry), language=language)
+    return normalize_words(remove_marks(entry), language)
 
 
 def write(path: str | os.PathLike[str], lexicon: Lexicon) -> None:

@@ -1,7 +1,8 @@
 """Pronunciations of a run: a named lexicon, with letter-to-sound conversion for other words.
 
 A recognizer has only the phones of its corpus. A rare one that it lacks is replaced by the phone it
-most often alternates with in variants of the same words, as JH for ZH in "garage".
+most often alternates with in variants of the same words, as JH for ZH in "garage". A numeral
+such as "1984" has a pronunciation for each usual reading, so the recording decides among them.
 """
 
 import collections
@@ -13,8 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from ...core.guards import texts, user_warnings
+from .. import _written
 from ..config import stored_paths
 from ..config.hybrid_folder import LEXICON
+from ..text import has_numerals, normalize_words
 from . import letter_to_sound, lexicon, respelling
 from .lexicon import Lexicon
 from .ngram import SPECIAL, NGram
@@ -46,7 +49,7 @@ def load(
     if name == "graphemic":
         return lexicon.graphemic(words)
     whole = lexicon.cmu() if name == "cmu" else lexicon.read(name, language=language)
-    covered = letter_to_sound.cover(whole, words).of(words)
+    covered = _cover(whole, words, language).of(words)
     if phones is None or set(covered.phones) <= set(phones):
         return covered
     substitutes = _find_substitutes(whole, phones)
@@ -85,14 +88,14 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
     config = run_folder.read_config(folder)
     language = _read_language(config)
     if name is None and config["lexicon"] == "cmu" and len(known) > _LARGE:
-        return letter_to_sound.cover(known, missing).of(words)
+        return _cover(known, missing, language).of(words)
     name = name or stored_paths.find(config["lexicon"], folder)
     others = load(name, missing, phones=known.phones, language=language)
     return Lexicon({**known.pronunciations, **others.pronunciations}).of(words)
 
 
 def keep_pronounceable(model: NGram, known: Lexicon, name: str, language: str) -> NGram:
-    """Leaves out, with a notice, the words of n-grams that no letters' sounds give, such as "0".
+    """Leaves out, with a notice, the words of n-grams that no letters' sounds give, such as "π".
 
     Args:
         model: n-grams of words in lower case.
@@ -108,9 +111,13 @@ def keep_pronounceable(model: NGram, known: Lexicon, name: str, language: str) -
     if name == "cmu":
         letters.update(string.ascii_lowercase)
 
+    def can_pronounce(word: str) -> bool:
+        readings = [] if name == "graphemic" else _list_readings(word, language)
+        spelled = "".join("".join(readings).split()) or word
+        return letters.issuperset(spelled) and bool(word.strip("'"))
+
     def find_others() -> set[str]:
-        unknown = (word for word in words if word not in known)
-        return {word for word in unknown if not (letters.issuperset(word) and word.strip("'"))}
+        return {word for word in words if word not in known and not can_pronounce(word)}
 
     if name not in ("cmu", "graphemic") and find_others():
         letters.update(*lexicon.read(name, language=language).pronunciations)
@@ -137,6 +144,29 @@ def keep_pronounceable_in_run(model: NGram, folder: str | Path) -> NGram:
     config = json.loads(Path(folder, "config.json").read_bytes())
     name, language = stored_paths.find(config["lexicon"], folder), _read_language(config)
     return keep_pronounceable(model, known, name, language)
+
+
+def _cover(known: Lexicon, words: Sequence[str], language: str) -> Lexicon:
+    """Adds missing words by letter-to-sound conversion, and missing numerals by their readings."""
+    readings = {word: _list_readings(word, language) for word in words if word not in known}
+    spoken = [part for word in readings for part in " ".join(readings[word] or [word]).split()]
+    covered = letter_to_sound.cover(known, spoken)
+
+    def pronounce(reading: str) -> lexicon.Pronunciation:
+        return tuple(phone for word in reading.split() for phone in covered[word][0])
+
+    numerals = {
+        word: (*dict.fromkeys(map(pronounce, said)),) for word, said in readings.items() if said
+    }
+    return Lexicon({**covered.pronunciations, **numerals}) if numerals else covered
+
+
+def _list_readings(word: str, language: str) -> list[str]:
+    """Lists the readings of a numeral or a symbol in words; none for any other word."""
+    if not has_numerals(word) or normalize_words(word, language) != word:
+        return []
+    readings = _written.list_readings(word, language)
+    return [reading for reading in readings if not has_numerals(reading)]
 
 
 def _read_language(config: dict[str, Any]) -> str:

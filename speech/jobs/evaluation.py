@@ -24,7 +24,7 @@ from ..recognizers.transducer import batched_engine, module_transducer
 from ..recognizers.transducer.recognizer import Recognizer
 from ..runtime.transcriber.transcriber import Search
 from ..scoring import numerals, word_error
-from ..text import normalize
+from ..text import has_numerals, normalize_words
 from ..transcript import Transcript
 from .reports.summary import PromptResult
 
@@ -64,7 +64,7 @@ def evaluate_engine(
         moments = utterances.moments_of(part) if isinstance(utterances, Utterances) else None
         nbest_lists = transcribe(engine, part, moments, vad=vad)
         # "und" (undetermined language) keeps all letters, and drops only case and punctuation.
-        return [best._replace(text=normalize(best.text, language="und")) for (best,) in nbest_lists]
+        return [best._replace(text=normalize_words(best.text, "und")) for (best,) in nbest_lists]
 
     return _evaluate(transcribe_part, utterances, written, timed=timed)
 
@@ -125,7 +125,8 @@ def evaluate_reader(
         read: from waveforms to their transcripts.
         utterances: recordings with texts, at the sample rate that `read` expects.
         timed: whether the result has a real-time factor, which includes any compilation.
-        written: the English references that have numerals, as they are written, by their index.
+        written: the references that have numerals, as they are written, by their index. By default
+            those that the normalized texts have kept.
     """
 
     def transcribe_part(part: list[Utterance]) -> list[Transcript]:
@@ -163,6 +164,12 @@ def _evaluate(
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
     if not isinstance(utterances, Utterances):
         utterances = Utterances.of(utterances)
+    if written is None:
+        written = {
+            index: numerals.Reference(text, utterances.language)
+            for index, text in enumerate(utterances.texts)
+            if has_numerals(text)
+        }
     by_length = np.argsort(utterances.seconds, kind="stable")
     minutes = np.cumsum(utterances.seconds[by_length]) / 60  # running total
     # A new part begins wherever the total passes a multiple of `PART_MINUTES`.

@@ -19,6 +19,7 @@ from ..pipeline.pipeline import Pipeline
 from ..runtime.numpy_layers import log_softmax
 from ..runtime.packed_hybrid import FRAME_SECONDS, PackedHybrid
 from ..runtime.transcriber.transcriber import Transcriber
+from ..text import remove_marks
 from ..transcript import Word
 
 with extras.needed("speech"):
@@ -78,20 +79,28 @@ def by_hybrid(
 def by_transducer(
     transcriber: Transcriber, blocks: Iterable[np.ndarray], text: str, lexicon: str | None
 ) -> Aligned:
-    """Aligns words by the Viterbi path of a transducer; a number gets its likeliest reading.
+    """Aligns words by the Viterbi path of a transducer.
+
+    A numeral is spelled as in training, or else, if the model has no digits, by its likeliest
+    reading.
 
     Returns the written words with their times in seconds and an empty list of phones, or None if
     the text does not fit the recording.
     """
     _refuse_lexicon(lexicon)
-    units = _split(text, transcriber.manifest.get("language", "en"))
-    spoken_words = transcriber.align(blocks, " ".join(readings[0] for _, readings in units))
+    language = transcriber.manifest.get("language", "en")
+    units = _split(text, language)
+    spellings = []
+    for label, readings in units:
+        target = _written.make_target(label, language)
+        spellings.append(readings[0] if transcriber.vocabulary.unknown(target) else target)
+    spoken_words = transcriber.align(blocks, " ".join(spellings))
     if spoken_words is None:
         return None
     # A written word may be several spoken ones, as "25" is; it spans all of them.
     words, remaining = [], iter(spoken_words)
-    for label, readings in units:
-        parts = [next(remaining) for _ in readings[0].split()]
+    for (label, _), spelling in zip(units, spellings, strict=True):
+        parts = [next(remaining) for _ in spelling.split()]
         confidence = statistics.fmean(part.confidence or 0.0 for part in parts)
         words.append(Word(label, parts[0].start, parts[-1].end, confidence))
     return words, []
@@ -106,7 +115,7 @@ def by_transcript(
     recognized in their place, with the confidence 0.
     """
     _refuse_lexicon(lexicon)
-    written = [word for word in text.split() if fold(word).strip()]
+    written = [word for word in remove_marks(text).split() if fold(word).strip()]
     if not written:
         raise ValueError("`text` must hold at least one word.")
     recognized = [word for result in Pipeline(engine).read(blocks) for word in result.words]
@@ -147,7 +156,7 @@ def _pronounce(readings: list[str], lexicon: Lexicon) -> list[tuple[str, ...]]:
 
 
 def _split(text: str, language: str) -> list[_written.Unit]:
-    if not (units := _written.split(text, language)):
+    if not (units := _written.split(remove_marks(text), language)):
         raise ValueError("`text` must hold at least one word.")
     return units
 

@@ -5,11 +5,12 @@ import warnings
 from collections.abc import Callable
 
 from ...core.guards import extras
+from ..text import remove_marks
 
 
 def normalize(text: str, language: str) -> str:
     """The words of a text by which errors are counted; `language` is a code such as ``en``."""
-    return " ".join(_load(language.lower()[:2] == "en")(text).split())
+    return " ".join(_load(language.lower()[:2] == "en")(remove_marks(text)).split())
 
 
 @functools.cache

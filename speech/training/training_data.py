@@ -18,7 +18,6 @@ import cattrs
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.runs import data_digest, run_folder
 from ...core.training.readers import count_readers
-from .. import _written
 from ..config import private_paths
 from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
@@ -30,7 +29,7 @@ from ..corpora.records import Row
 from ..corpora.synthetic import splicing
 from ..runtime import trunk
 from ..scoring.numerals import Reference
-from ..text import remove_marks
+from ..text import has_numerals, remove_marks
 from . import loader, older_lengths, sides
 from .batch_reading import Encode
 
@@ -78,7 +77,7 @@ def load_rows(config: SpeechConfig, written: dict[str, Columns] | None = None) -
 
 
 def find_numerals(config: SpeechConfig, utterances: Utterances) -> dict[int, str]:
-    """Finds the texts with numerals, which the speaker may have read in another way.
+    """Finds the texts with numerals or symbols, which the speaker may have read in another way.
 
     Returns:
         Those texts as the run's manifest has them, by their index in `utterances`.
@@ -87,7 +86,7 @@ def find_numerals(config: SpeechConfig, utterances: Utterances) -> dict[int, str
     with contextlib.redirect_stderr(io.StringIO()):  # loading the corpus gave its notices already
         load_rows(config, written)
     texts = {name: remove_marks(str(columns["text"])) for name, columns in written.items()}
-    names = [name for name, text in texts.items() if _written.has_numerals(text)]
+    names = [name for name, text in texts.items() if has_numerals(text)]
     if not names:  # then no audio needs to be loaded for the names
         return {}
     data = config.data
@@ -109,9 +108,9 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
             that no training data is tested on.
     """
     kept = source if source is not None and is_same_list(source.corpus, data.corpus) else None
-    if kept is not None and kept.table_rules == TableRules.V0_11 and kept.split_by != "texts":
-        # The next edition reads numerals and videos better, but moves no speaker to another split.
-        kept = dataclasses.replace(kept, table_rules=TableRules.V0_12)
+    if kept is not None and kept.table_rules >= TableRules.V0_11 and kept.split_by != "texts":
+        # Later rules read numerals and videos better, but move no speaker to another split.
+        kept = dataclasses.replace(kept, table_rules=CURRENT_RULES)
     if (Path(folder) / "config.json").exists():
         stored = upgrade_config(run_folder.read_config(folder)).get("data")
         if not isinstance(stored, dict) or "buckets" not in stored:

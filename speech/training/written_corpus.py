@@ -21,7 +21,7 @@ from ..corpora import corpus, manifest_file, records
 from ..corpora.corpus import Corpus
 from ..features.whisper_mel import RATE
 from ..hub.whisper_constants import MAX_TOKENS
-from ..text import Vocabulary, remove_marks
+from ..text import Vocabulary
 
 MOST_LABELS = MAX_TOKENS - 4  # what Whisper takes beside its prefix; more than 30 s of speech have
 _FIRST = 0x10000  # code point of the token 0, beyond the surrogates
@@ -180,7 +180,8 @@ def _read_list(
         rules=data.table_rules,
     ):
         # The row's own text is normalized; `columns` has collected the one that was written.
-        text = " ".join(remove_marks(columns[row.name]["text"]).split())
+        text = manifest_file.remove_marks_by_rules(columns[row.name]["text"], data.table_rules)
+        text = " ".join(text.split())
         try:
             row_language = _find_row_language(columns[row.name].get("language"), data, tokens, row)
             if (length := len(spell(text, tokens))) > MOST_LABELS:

@@ -33,9 +33,11 @@ def write(folder, suffix):
     return path
 
 
-def read(path, *times, checks_end=True):
+def read(path, *times, checks_end=True, **options):
     wanted = [Segment(start, end, None) for start, end in times]
-    found = segments.read(path, wanted, 8000, max_seconds=60, whole=True, checks_end=checks_end)
+    found = segments.read(
+        path, wanted, 8000, max_seconds=60, whole=True, checks_end=checks_end, **options
+    )
     return [result for _, result in sorted(found, key=lambda pair: pair[0])]
 
 
@@ -104,8 +106,17 @@ def test_ogg_without_a_closing_page_is_read(tmp_path):
 
 
 @pytest.mark.parametrize("suffix", ["wav", "webm"])
-def test_the_length_of_a_whole_recording_may_be_rounded_up(tmp_path, suffix):
+def test_a_segment_may_overshoot_by_half_a_second(tmp_path, suffix):
     path = write(tmp_path, suffix)
-    rounded, wrong = read(path, (0, SECONDS + 0.05), (0, SECONDS + 1))
+    late, too_late, beyond = read(path, (10, SECONDS + 0.3), (10, SECONDS + 0.7), (12.2, 12.3))
+    np.testing.assert_array_equal(late, reading.read(path, 8000, start=10))
+    assert "cannot cut" in str(too_late)
+    assert isinstance(beyond, AudioError)
+
+
+@pytest.mark.parametrize("suffix", ["wav", "webm"])
+def test_without_overshoot_only_the_whole_length_may_be_rounded_up(tmp_path, suffix):
+    path = write(tmp_path, suffix)
+    rounded, wrong = read(path, (0, SECONDS + 0.05), (1, SECONDS + 0.05), allows_overshoot=False)
     np.testing.assert_array_equal(rounded, reading.read(path, 8000))
     assert "cannot cut" in str(wrong)

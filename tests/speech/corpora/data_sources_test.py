@@ -49,6 +49,25 @@ def test_words_and_labels_of_any_type_are_texts():
     assert open_train([*map(example, texts)]).texts == ("none", "nan", "a", "b", "seven", "zero")
 
 
+@pytest.mark.parametrize(
+    ("dtype", "bits"),
+    [(np.int16, 16), (np.int32, 16), (np.int64, 16), (np.int32, 32), (np.int64, 32)],
+)
+def test_integers_are_samples_of_16_or_32_bits(dtype, bits):
+    waveform = np.tile([-1, 0.5, 2**-15, 0], 200)
+    source = [{"speech": (waveform * 2 ** (bits - 1)).astype(dtype), "text": "a"}]
+    np.testing.assert_array_equal(open_train(source)[0].waveform, waveform)
+
+
+def test_a_vocabulary_may_be_a_list_of_characters():
+    source = {"train": [example("b a")]}
+    corpus = speech.open_data(source, source_rate=8000, vocabulary=["c", "b", "a", " "])
+    assert corpus.vocabulary.characters == (" ", "a", "b", "c")
+    for wrong in (["<blank>", "a"], [], 29):
+        with pytest.raises(ValueError, match=r"`vocabulary` must be .* single characters"):
+            speech.open_data(source, source_rate=8000, vocabulary=wrong)
+
+
 def test_an_impossible_rate_is_refused_by_its_name():
     with pytest.raises(ValueError, match="`source_rate` must be"):
         open_train([example()], source_rate=16)

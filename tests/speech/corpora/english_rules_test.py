@@ -51,7 +51,7 @@ def test_english_gives_no_notice(tmp_path):
     [
         ([("Café 2", "")], None, ["cafe two"]),
         ([("Café 2", "en-GB"), ("3", "")], "en", ["cafe two", "three"]),
-        ([("Schön", "German"), ("Maße 3", "")], "de", ["schön", "maße drei"]),
+        ([("Schön", "German"), ("Maße 3", "")], "de", ["schön", "maße 3"]),
         ([("так", "uk"), ("Café 2", "en"), ("Schön", "")], "mul", ["так", "cafe two", "schön"]),
     ],
 )

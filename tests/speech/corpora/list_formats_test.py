@@ -259,4 +259,4 @@ def test_soft_hyphens_leave_the_written_and_the_spoken_word_whole(tmp_path, file
 def test_entities_of_subtitles_are_no_words(tmp_path):
     (tmp_path / "a.tsv").write_text("audio\ttext\na.wav\tit&#39;s&nbsp;R&notes &amp; more\n")
     (row,) = manifest_file.read(tmp_path / "a.tsv", language="en", split_seed=0)
-    assert row.text == "it's r notes more"
+    assert row.text == "it's r and notes and more"

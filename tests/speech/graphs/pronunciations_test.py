@@ -3,7 +3,7 @@ import json
 import pytest
 
 from gossamer.speech.config import hybrid_folder
-from gossamer.speech.graphs import pronunciations
+from gossamer.speech.graphs import lexicon, pronunciations
 
 DICTIONARY = """garage G AA ZH
 garage(2) G AA JH
@@ -29,6 +29,18 @@ def folder(tmp_path):
 
 def test_phones_of_the_corpus_stay(folder):
     assert pronunciations.of_run(folder, None, ["job"])["job"] == (("JH", "AA", "B"),)
+
+
+def test_a_numeral_or_a_symbol_is_pronounced_in_its_usual_readings(tmp_path):
+    words = ["oh", "zero", "seven", "number", "pound", "hash", "hashtag", "sharp"]
+    lines = [f"{word} {' '.join(word.upper())}" for word in words]
+    (path := tmp_path / "words.dict").write_text("\n".join([*lines, "401k F O K"]))
+    found = pronunciations.load(str(path), ["07", "#", "401k"])
+    assert ["".join(phones) for phones in found["07"]] == ["ZEROSEVEN", "OHSEVEN", "SEVEN"]
+    assert tuple("POUND") in found["#"]
+    assert found["401k"] == (("F", "O", "K"),)
+    lexicon.write(path, found)
+    assert lexicon.read(path, language=None) == found
 
 
 def test_a_phone_that_is_lacking_borrows_the_one_that_takes_its_place(folder):

@@ -61,7 +61,9 @@ def test_words_without_a_pronunciation_are_left_out(caplog):
     assert "'a_b'" in caplog.text
     assert_same_scores(kept, MODEL, ["ab thank you", "you you ab"])
     with pytest.raises(ValueError, match=r"recognizer's letters.*train ngram"):
-        pronunciations.keep_pronounceable(ngram.train(["0 1"]), known, "cmu", "en")
+        pronunciations.keep_pronounceable(ngram.train(["π ω1"]), known, "cmu", "en")
+    numerals = ngram.train(["0 1984"])
+    assert pronunciations.keep_pronounceable(numerals, known, "cmu", "en") is numerals
 
 
 def test_hotwords_are_mixed_into_capitals(capitals):
