@@ -15,7 +15,7 @@ class Work(NamedTuple):
     profile: Callable[[], list[tuple[str, float]]]  # name and milliseconds of each launch of a run
     samples: dict[str, np.ndarray]  # of each result of the first run
     figures: dict[str, Any]
-    count: Callable[[], dict[str, Any]] = dict  # further figures, from the compiled program
+    count_kernels: Callable[[], dict[str, Any]] = dict  # further figures, from the compiled program
 
 
 def sample(arrays: Iterable[Any]) -> np.ndarray:

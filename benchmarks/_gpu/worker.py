@@ -62,7 +62,7 @@ def _measure(connection: Connection, case: Case) -> None:
     connection.send(("found", case.key, _time(work.run)))  # first, since a profiler may crash
     connection.send(("found", case.key, summarize_kernels(work.profile())))
     connection.send(("timed", case.key, {}))
-    connection.send(("found", case.key, work.count()))
+    connection.send(("found", case.key, work.count_kernels()))
 
 
 def _time(run: Callable[[int], None]) -> dict[str, float]:
