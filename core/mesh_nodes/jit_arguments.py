@@ -3,7 +3,7 @@
 A traced function receives only tracers, so the concrete values are read from JAX's frames on the
 Python call stack. If another JAX version has different frames, no values are found. `agreement`
 uses the values to compare the arguments of different processes, and `step_shardings` and
-`mean_model` use their shardings. `quantize` looks for zeros in its weights.
+`mean_model` use their shardings. `quantize` looks for buffers and batch statistics.
 
 A `Path` is a pytree key path, as a tuple of strings. `chain_order.callers()` yields the Python
 stack frames, the innermost first. A function under ``diagnostics.optional(fallback)`` returns the

@@ -12,7 +12,7 @@ import pathlib
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-from ...core.audio import containers, duration, joined_files
+from ...core.audio import containers, duration, headerless, joined_files
 from ...core.audio.reading import MAX_SECONDS, TIME_ROUNDING
 from ...core.files.table_rules import TableRules
 from . import speech_rate
@@ -85,6 +85,8 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"whole media")
     if reading.follows_timestamps and any(map(containers.needs_ffmpeg, paths)):
         digest.update(b"timestamps")
+    if any(path.is_file() and headerless.is_g711(path) for path in paths):
+        digest.update(b"g711")  # Up to 0.12.0, these files were read at 44.1 kHz.
     if reading.checks_recordings and _may_fail_checks(rows):
         digest.update(b"checked")
         if reading.allows_overshoot and reading.on_error == "skip":  # It keeps more rows.

@@ -1,12 +1,15 @@
 """A file of bare samples is read at the one rate of its codec, or refused."""
 
+from unittest import mock
+
 import av
 import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import duration, tracks
+from gossamer.core.audio import duration, headerless, tracks
 from gossamer.speech import audio
+from gossamer.speech.corpora import _rows
 
 from .media import encode
 
@@ -70,3 +73,13 @@ def test_g722_has_16_khz(tmp_path):
     with av.open(tmp_path / "call.g722", "w") as container:
         encode(container, container.add_stream("g722", rate=16_000, layout="mono"), TONE)
     assert len(audio.read(tmp_path / "call.g722", 16_000)) == len(TONE)
+
+
+def test_data_that_0_12_prepared_at_the_wrong_rate_are_not_reused(tmp_path, monkeypatch):
+    path = tmp_path / "call.ul"
+    soundfile.write(path, TONE, 8000, format="RAW", subtype="ULAW")
+    rows = [mock.Mock(path=path)]
+    reading = _rows.Reading(8000, whole=False, follows_timestamps=False, checks_recordings=False)
+    name = _rows.folder_name("calls", rows, reading)
+    monkeypatch.setattr(headerless, "is_g711", lambda path: False)
+    assert _rows.folder_name("calls", rows, reading) != name
