@@ -27,14 +27,14 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.jax_tools import varying
+from ...core.jax_tools import accelerators, varying
 from .. import _sharding
 from .._sharding import merge_rows, repeat_rows, shard_like, split_rows, take
 from ..runtime.transcriber import durations as timing
 from ..runtime.transcriber import label_limits
 from ..runtime.transcriber.label_limits import LabelLimits
 from ..text import resolve_blank_id
-from . import _history
+from . import _history, _loops
 from ._history import History
 
 PredictorStep = Callable[[jax.Array, Any], tuple[jax.Array, Any]]
@@ -252,7 +252,9 @@ def search_within(
 
     def extend(is_longer: jax.Array, tokens: jax.Array, memory: _Memory) -> _Memory:
         """Advances only the rows that emitted a label (typically a third), half a batch at once."""
-        if _sharding.is_partitioned(encoded):  # collecting rows would move them between devices
+        # Collecting rows would move them between devices, and an accelerator's host would have to
+        # wait for their number. There, all rows advance.
+        if _sharding.is_partitioned(encoded) or accelerators.find_platform() != "cpu":
             return select_rows(is_longer, advance(tokens, memory.predictor, memory.fusion), memory)
         size = -(-len(tokens) // 2)
         place = jnp.cumsum(is_longer) - 1  # among the longer ones
@@ -368,7 +370,8 @@ def search_within(
         complete=_Complete(start_scores(nbest, lengths == 0), no_labels, no_labels),
         is_invalid=jnp.zeros(batch, bool),
     )
-    search = varying.while_loop(
+    # Steps after the end only write the history, at worst its last row, which no result reads.
+    search = _loops.repeat_while(
         lambda search: jnp.any(search.beam.scores > -jnp.inf), step, shard_like(start, encoded)
     )
     scores, num_labels, places = search.complete

@@ -191,3 +191,5 @@ def test_an_accelerators_further_steps_change_nothing(max_labels, monkeypatch):
             check_lists(read(found, row), [pair[:2] for pair in expected])
             labels, _, times = expected[0]
             assert found.frames[row, 0, : len(labels)].tolist() == list(times)
+    program = str(run.trace(model, encoded, paddings).jaxpr)
+    assert program.count("while[") == program.count("length=8") == 2  # the search, and its way back
