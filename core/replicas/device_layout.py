@@ -20,6 +20,10 @@ import jax
 from . import shared_devices
 
 Sizes = Mapping[str, int]  # the number of replicas or devices along each axis, in order
+_ONE_AXIS_AT_A_TIME = (
+    "gossamer: if replicas share a device, `all_gather`, `ppermute` and `psum_scatter` can name "
+    "only one axis. If you passed a tuple, apply them to one axis after the other."
+)
 
 
 def choose_mesh_shape(sizes: Sizes, max_devices: int) -> dict[str, int]:
@@ -59,6 +63,12 @@ def map_on_device(
         return array.reshape(math.prod(local_shape), *array.shape[len(local_shape) :])
 
     def run(*arguments: Any) -> Any:
-        return jax.tree.map(flatten, function(*jax.tree.map(unflatten, arguments)))
+        try:
+            results = function(*jax.tree.map(unflatten, arguments))
+        except AssertionError as error:  # how `jax.vmap` refuses such a collective
+            if len(sizes) > 1 and local_shape:
+                error.add_note(_ONE_AXIS_AT_A_TIME)
+            raise
+        return jax.tree.map(flatten, results)
 
-    return function if len(local_shape) == 1 else run
+    return function if len(sizes) == len(local_shape) == 1 else run

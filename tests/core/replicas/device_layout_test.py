@@ -154,3 +154,8 @@ def test_a_checkpoint_resumes_on_other_devices(tmp_path):
 def test_options_that_contradict_the_axes_are_refused(options, remedy):
     with pytest.raises(ValueError, match=remedy):
         gossamer.parallelize(collectives, SIZES, **options)
+
+
+def test_a_gather_over_several_axes_names_the_remedy():
+    with pytest.raises(AssertionError, match="one axis after the other"):
+        on_devices(lambda x: jax.lax.all_gather(x, AXES), 1)(np.zeros(8))
