@@ -55,11 +55,9 @@ def main(words: list[str]) -> int:
             if scripts
             else f"no benchmark {name!r}: an installed gossamer has the study alone; {ELSEWHERE}."
         )
-    command = [sys.executable, str(scripts[name].path), *options]
     if "-h" in options or "--help" in options:
+        command = [sys.executable, scripts[name].path, *options]
         return subprocess.run(command, env=_environment(scripts[name])).returncode
-    if name == "gpu":  # It writes its own record, and must get our signals to end its workers.
-        os.execve(sys.executable, command, _environment(scripts[name]))
     return _run(scripts[name], options)
 
 
@@ -91,13 +89,15 @@ def _run(script: Script, options: list[str]) -> int:
     The output, the machine and all versions are recorded in a JSON file, in the folder
     `GOSSAMER_BENCH` or else in runs/bench.
     """
+    # With -u the script does not buffer its output, which then shows as it comes.
+    command = [sys.executable, "-u", str(script.path), *options]
+    if script.name == "gpu":  # It writes its own record, and must get signals to end its workers.
+        os.execve(sys.executable, command, _environment(script))
     missing = [peer for peer, version in script.versions().items() if not version]
     if missing:
         show(f"without {', '.join(missing)}: pip install {' '.join(missing)}", file=sys.stderr)
     started, clock = datetime.datetime.now(datetime.UTC), time.perf_counter()
     lines = []
-    # With -u the script does not buffer its output, which then shows as it comes.
-    command = [sys.executable, "-u", str(script.path), *options]
     with subprocess.Popen(
         command, env=_environment(script), stdout=subprocess.PIPE, text=True
     ) as process:

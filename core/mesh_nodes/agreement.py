@@ -99,7 +99,7 @@ def _choose_other_process(nodes: Nodes) -> int | None:
     own, mesh = jax.process_index(), nodes.mesh
     owners = np.reshape([device.process_index for device in mesh.devices.flat], mesh.devices.shape)
     owners = np.moveaxis(owners, mesh.axis_names.index(nodes.axis_name), 0)
-    owners = owners.reshape(nodes.num_positions, -1)  # [nodes, devices of a node]
+    owners = owners.reshape(len(owners), -1)  # [positions on the slow axis, devices of each]
     if own not in owners:
         return None
     node, place = np.argwhere(owners == own)[0]
