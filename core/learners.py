@@ -141,7 +141,8 @@ def parallelize(
             notes.note(notes.SeparateMesh(axes, tuple(sizes.values()), axis_types))
         if placement is None:
             return simulate()
-        return _share_or_simulate(lambda: _shard(per_learner, sizes, placement, arrays), simulate)
+        share = functools.partial(_shard, per_learner, sizes, placement, arrays)
+        return _share_or_simulate(share, simulate)
 
     jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
     if placement is None:

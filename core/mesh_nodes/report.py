@@ -9,7 +9,7 @@ from typing import Any
 
 import jax
 import numpy as np
-from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
+from jax.extend.core import jaxpr_as_fun
 
 from ..guards.texts import one_line
 from ..jax_tools import annotations
@@ -192,7 +192,7 @@ def measure_traffic(
 
 def _trace(
     step: Any, arguments: Any, keywords: Any
-) -> tuple[ClosedJaxpr, Callable[[], jax.stages.Lowered]]:
+) -> tuple[Any, Callable[[], jax.stages.Lowered]]:
     """Returns the traced program of a step, and a function that lowers it."""
     if hasattr(step, "trace"):
         traced = step.trace(*arguments, **keywords)
@@ -230,7 +230,7 @@ def _move_type(leaf: Any, mesh: jax.sharding.Mesh) -> Any:
 
 def _lower_separately(
     step: Any, arguments: Any, keywords: Any, mesh: jax.sharding.Mesh
-) -> tuple[ClosedJaxpr, jax.stages.Lowered]:
+) -> tuple[Any, jax.stages.Lowered]:
     """Traces and lowers a step for a mesh on which each replica has its own device."""
     try:
         with separate_devices.pretend(mesh):

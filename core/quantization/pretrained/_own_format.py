@@ -11,6 +11,7 @@ from ...guards import user_warnings
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
 from .._tracing.stored import Stored
+from ..native.smoothing import SwitchedSmoothing
 from . import _budget, _passes, _sensitivity
 from ._blocks import CutFunction
 from ._graph import Part
@@ -72,7 +73,9 @@ class OwnFormat:
             costs = _measure_costs(cut, tapes, rounded, progress, logits=self._logits)
         promoted = set(_budget.choose_for_eight_bits(costs, self._extra_bytes, self._spare_bytes))
         for part in (part for part in rounded if part.name in promoted):
-            wider = rounder.round(part, cut.read(part), 8, None, rounded[part].smoothing)
+            smoothing = rounded[part].smoothing
+            assert not isinstance(smoothing, SwitchedSmoothing)  # which only training creates
+            wider = rounder.round(part, cut.read(part), 8, None, smoothing)
             rounded[part] = jax.block_until_ready(wider)  # or all floats would be held at once
         return rounded
 
