@@ -3,15 +3,17 @@
 Each rule compares the 95% interval of one quantity with a bar:
 
     shown                    the whole interval lies on the side that the paper claims
-    not shown                the whole interval rules out an effect of the claimed size
-    the test is too small    the interval allows both
-    not testable here        no run on this machine could decide it, or the test cannot fail
+    smaller than claimed     it does, but it also rules out an effect of the claimed size
+    not shown                it rules out an effect of the claimed size, and allows none at all
+    the test is too small    it allows both the claimed effect and none
+    undecided                it meets the bar, but so does the control
+    not testable here        no run on this machine could decide it
 
-A claim of a gain has two bars. The gain is shown if it is above zero, and not shown if it is below
-the least gain that would matter. So an effect is never denied only because a test was too small.
+A claim of a gain has two bars: zero, and the claimed size. So an effect is never denied only
+because a test was too small, and never confirmed only because a test was large.
 
-A verdict "shown" also needs a control: the same quantity in a case where the claim is false. If the
-control meets the bar too, or there is none, meeting the bar proves nothing.
+The control is the same quantity in a case where the claim is false. If it meets the bar too, or
+there is none, meeting the bar proves nothing.
 """
 
 import enum
@@ -31,8 +33,10 @@ class Verdict(enum.StrEnum):
     """What a run says about a claim."""
 
     SHOWN = "shown"
+    SMALLER = "smaller than claimed"
     NOT_SHOWN = "not shown"
     TOO_SMALL = "the test is too small"
+    UNDECIDED = "undecided"
     NOT_TESTABLE = "not testable here"
 
 
@@ -106,8 +110,8 @@ class Rule(NamedTuple):
     """A bar for an estimate; made by `gain`, `at_least` and `at_most`."""
 
     sign: int  # 1 if the claim is that of a high value, -1 if of a low one
-    bar: float  # shown if the whole interval lies beyond it
-    least: float  # not shown if the whole interval falls short of it
+    bar: float  # there is an effect if the whole interval lies beyond it
+    least: float  # the claimed size, which an interval that falls short of it rules out
 
     def __call__(self, estimate: Estimate) -> Verdict:
         """Gives the verdict; an estimate that is not a number decides nothing."""
@@ -115,28 +119,27 @@ class Rule(NamedTuple):
             return Verdict.TOO_SMALL
         # With the sign, higher is better under every rule.
         worst, best = sorted((self.sign * estimate.low, self.sign * estimate.high))
+        falls_short = best < self.sign * self.least
         if worst > self.sign * self.bar:
-            return Verdict.SHOWN
-        if best < self.sign * self.least:
-            return Verdict.NOT_SHOWN
-        return Verdict.TOO_SMALL
+            return Verdict.SMALLER if falls_short else Verdict.SHOWN
+        return Verdict.NOT_SHOWN if falls_short else Verdict.TOO_SMALL
 
     def margin(self, value: float) -> float:
         """Returns how far an interval around a value may reach, and still give a verdict."""
         return max(self.sign * (value - self.bar), self.sign * (self.least - value))
 
-    def describe(self) -> str:
-        """Puts the rule into a few words."""
-        beyond, short = ("above", "below") if self.sign > 0 else ("below", "above")
+    def describe(self, unit: str = "") -> str:
+        """Says in a sentence when a claim is shown; `unit` has its blank, if it takes one."""
+        side = "above" if self.sign > 0 else "below"
         if self.bar == self.least:
-            return f"{beyond} {self.bar:g}"
-        return f"{beyond} {self.bar:g} (not shown if {short} {self.least:g})"
+            return f"The interval must lie {side} {self.bar:g}{unit}."
+        return f"The interval must lie {side} {self.bar:g}, and reach {self.least:g}{unit}."
 
 
 def gain(least: float) -> Rule:
-    """Returns the rule of a gain: shown above zero, and not shown below `least`.
+    """Returns the rule of a gain: shown if the interval lies above zero, and reaches `least`.
 
-    `least` is the smallest gain that would matter.
+    `least` is the paper's gain or, if it has no comparable one, the smallest that would matter.
     """
     return Rule(1, 0.0, least)
 
@@ -186,10 +189,10 @@ class Claim(NamedTuple):
         if self.rule is None or self.estimate is None:
             return Verdict.NOT_TESTABLE
         verdict = self.rule(self.estimate)
-        if verdict != Verdict.SHOWN:
+        if not self._meets_bar(self.estimate):
             return verdict
         if self.control is None or self._meets_bar(self.control.estimate):
-            return Verdict.NOT_TESTABLE
+            return Verdict.UNDECIDED
         # A control that gave no number has not failed.
         return Verdict.TOO_SMALL if math.isnan(self.control.estimate.value) else verdict
 
@@ -208,6 +211,11 @@ class Claim(NamedTuple):
         return self.estimate._replace(comparisons=1).describe(self.unit, self.digits)
 
     @property
+    def criterion(self) -> str:
+        """The sentence that says when the claim is shown; empty if it has no rule."""
+        return self.rule.describe(self.unit) if self.rule else ""
+
+    @property
     def control_result(self) -> str:
         """The control with its measured value; empty if the verdict needs none."""
         if self.control is None:
@@ -219,4 +227,4 @@ class Claim(NamedTuple):
     def _meets_bar(self, estimate: Estimate | None) -> bool:
         if self.rule is None or estimate is None:
             return False
-        return self.rule(estimate) == Verdict.SHOWN
+        return self.rule(estimate) in (Verdict.SHOWN, Verdict.SMALLER)

@@ -38,8 +38,8 @@ CAPTION = (
 )
 CHANGED_RULES = (
     "The 10% threshold was chosen after seeing the integrated spectra.",
-    "The controls were added after seeing results. They make the growth of the photocurrent "
-    "untestable: in our model, every state that ionizes produces more current.",
+    "The controls were added after seeing results. They leave the growth of the photocurrent "
+    "undecided: in our model, every state that ionizes produces more current.",
 )
 
 # meV from the gap. The first border lies halfway between 2s and the lowest state of n = 3.

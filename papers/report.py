@@ -27,9 +27,11 @@ CHANGED_RULES = "Criteria changed after seeing results"
 
 _INTERVALS = (
     "Values in parentheses are 95% confidence intervals over seeds, unless noted. A claim is shown "
-    "if its entire interval meets the threshold, and a control (where the claim is false) does "
-    "not. It is not shown if the interval rules out an effect of the claimed size. Otherwise the "
-    "test is too small. We chose the criteria and thresholds where we know no published value."
+    "if its interval meets the criterion. If the interval rules out an effect of the claimed size, "
+    "the effect is smaller than claimed, or not shown if it may be absent. If the interval allows "
+    "both the claimed effect and none, the test is too small. A claim is undecided if its control "
+    "(a case where it is false) meets the threshold too. We chose the criteria and thresholds "
+    "where we know no published value."
 )
 
 
@@ -172,7 +174,7 @@ def _name_of(function: Callable[..., Any]) -> str:
 def _card(claim: Claim, long_form: Mapping[str, str]) -> page.Markup:
     details: list[page.Content] = []
     if claim.rule is not None:
-        details.append(f"Shown if the interval is {claim.rule.describe()}. ")
+        details.append(f"{claim.criterion} ")
     if claim.function is not None:
         details.append(page.with_code(f"Implemented by `{_name_of(claim.function)}`."))
     return page.markup(

@@ -72,13 +72,12 @@ def _text_table(rows: Sequence[Sequence[str]]) -> str:
 
 def as_markdown(claims: Sequence[Claim]) -> str:
     """Formats the verdicts as a table for the manual, without its empty columns."""
-    rules = [x.rule.describe() if x.rule else "" for x in claims]
     controls = [x.control_result for x in claims]
     columns = {
         "Claim": [f"({x.letter}) {x.text}" for x in claims],
         "Paper's result": _without_repeats([x.published for x in claims]),
         "Our result": _without_repeated_quantities(claims),
-        "Shown if the interval is": _without_repeats(rules),
+        "Criterion": _without_repeats([x.criterion for x in claims]),
         "Control (must not meet the threshold)": _without_repeats(controls),
         "Verdict": [f"**{x.verdict}**" for x in claims],
     }

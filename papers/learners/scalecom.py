@@ -56,15 +56,15 @@ CAPTION = (
     "Other panels: test accuracy minus that of dense training. Each gray dot is one seed."
 )
 CHANGED_RULES = (
-    "Five seeds left four claims undecided on the same test sets. Their means and scatter fixed "
+    "Five seeds left four tests too small on the same test sets. Their means and scatter fixed "
     "today's numbers of seeds, for a power of at least 88%. This run shares no seed with them.",
     "The similarity threshold, which is the level that independent noise reaches, was chosen "
     "after seeing results. So was the decision to give the overhead no threshold.",
     "The controls for traffic and accuracy were added after seeing results.",
     "The similarity curve and the claim about early training were added after short runs had "
     "shown higher similarity.",
-    "Text and speech moved to larger, real data sets after three of their claims had stayed "
-    "undecided. The thresholds stayed.",
+    "Text and speech moved to larger, real data sets after three of their tests had been too "
+    "small. The thresholds stayed.",
 )
 
 ROWS = 32  # of a learner's batch

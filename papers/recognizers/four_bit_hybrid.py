@@ -34,7 +34,8 @@ PILOT_RATES, PILOT_SPLITS = (2.5e-4, 1e-3, 4e-3), 3
 PUBLISHED = {"float": 13.9, "8 bits": 13.9, "MAX": 15.0, "SAWB": 14.6, "PACT": 14.4, "BAC": 14.2}
 MINIMAL_LOSS = 0.5  # points of WER, by the abstract
 TIME_SAVED = 10  # percent, by section 4.1
-# Shown above the abstract's "minimal" loss, and not shown below the paper's own result.
+SAWB_GAIN = 2  # percent of the held-out loss; section 4.1 says only that the gain is below this
+# Beyond the abstract's "minimal" loss, and as large as the paper's own result.
 _MUCH_WORSE = claims.Rule(1, MINIMAL_LOSS, round(PUBLISHED["MAX"] - PUBLISHED["float"], 1))
 # Each row of table 1 changes one quantizer of the row above.
 _IMPROVEMENTS = (
@@ -104,8 +105,18 @@ def _published_cost(row: str, than: str = "float") -> float:
     return round(PUBLISHED[row] - PUBLISHED[than], 1)
 
 
-def _published_gain(row: str, than: str) -> float:
-    return round(100 * (1 - PUBLISHED[row] / PUBLISHED[than]), 1)
+def _rule_of_step(row: str, than: str) -> claims.Rule:
+    """Returns the rule for the loss reduction of a step down table 1."""
+    if row == "SAWB":  # The paper bounds this gain only from above, so any gain agrees with it.
+        return claims.at_least(0)
+    # It has no figures for the other losses, so its relative gain in WER stands in.
+    return claims.gain(round(100 * (1 - PUBLISHED[row] / PUBLISHED[than]), 1))
+
+
+def _published_step(row: str, than: str) -> str:
+    if row == "SAWB":
+        return f"A loss reduction of under {SAWB_GAIN}% (section 4.1)"
+    return _published(row, than)
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
@@ -117,10 +128,10 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             function,
             f"Held-out loss reduction, {row} versus {than}",
             _loss_reduction(results, row, than),
-            claims.gain(_published_gain(row, than)),
+            _rule_of_step(row, than),
             "%",
             control=Control("Float versus 8 bits", _loss_reduction(results, "float", "8 bits")),
-            published=_published(row, than),
+            published=_published_step(row, than),
         )
         for row, than, function, text in _IMPROVEMENTS
     ]
@@ -207,7 +218,7 @@ def describe(results: dict[str, Any]) -> list[str]:
     if _loss_reduction(results, "float", "8 bits").low > 0:
         notes.append(
             "Even 8 bits raise the held-out loss measurably. So the control that we had fixed for "
-            "the single quantizers passes too, and none of their gains counts as shown."
+            "the single quantizers passes too, and leaves their gains undecided."
         )
     return notes
 
@@ -241,7 +252,7 @@ def predict_powers(pilot_results: dict[str, Any], splits: int) -> dict[str, floa
         "beats naive": power("MAX", "BAC", "errors", claims.gain(_published_cost("MAX", "BAC"))),
     }
     for row, than, *_ in _IMPROVEMENTS:
-        rule, count = claims.gain(_published_gain(row, than)), len(_IMPROVEMENTS)
+        rule, count = _rule_of_step(row, than), len(_IMPROVEMENTS)
         powers[row] = power(than, row, "loss", rule, comparisons=count)
         effect = _published_cost(than, row)
         powers[f"{row}, by WER"] = power(

@@ -15,6 +15,10 @@ from ..trials import Trials
 from . import four_bit_hybrid, four_bit_transducer, split_figures
 
 CAPTION = "The paper's tables 1 and 2, from our runs. A gray dot is a split."
+CHANGED_RULES = (
+    "SAWB's loss reduction was first held to the paper's relative gain in WER, 2.7%, which our "
+    "interval rules out. But the paper's own loss reduction is under 2%, which it allows.",
+)
 
 _NETWORKS = {"hybrid": four_bit_hybrid, "transducer": four_bit_transducer}
 

@@ -163,6 +163,13 @@ def test_a_run_that_sends_an_element_seldom_cannot_refute_scalecom():
     assert {x.verdict for x in claims if "ratio of 400" in x.text} == {Verdict.TOO_SMALL}
 
 
+def test_a_loss_reduction_under_two_percent_agrees_with_the_papers_sawb():
+    results = four_bits(1)
+    results["hybrid"]["SAWB"]["loss"] = 0.99 * np.array(results["hybrid"]["MAX"]["loss"])
+    (claim,) = (x for x in catalog.find("2108.12074").load().judge(results) if "SAWB b" in x.text)
+    assert (round(claim.estimate.high), claim.verdict) == (1, Verdict.SHOWN)
+
+
 def test_language_models_that_gain_nothing_in_float_say_nothing_of_four_bits():
     results = four_bit_fusion(-1)
     results["sweep"]["float"]["alone"] = results["sweep"]["float"]["fused"]

@@ -27,7 +27,10 @@ def test_a_detectable_gain_is_found_four_times_out_of_five():
 @pytest.mark.parametrize(
     ("rule", "low", "high", "verdict"),
     [
-        (claims.gain(5), 0.1, 2, Verdict.SHOWN),
+        (claims.gain(5), 0.1, 5.1, Verdict.SHOWN),
+        (claims.gain(5), 6, 7, Verdict.SHOWN),
+        (claims.gain(5), 0.1, 4.9, Verdict.SMALLER),
+        (claims.Rule(-1, 1, -2), -1, 0, Verdict.SMALLER),
         (claims.gain(5), -3, 4.9, Verdict.NOT_SHOWN),
         (claims.gain(5), -0.1, 5.1, Verdict.TOO_SMALL),
         (claims.at_least(2), 2.1, 9, Verdict.SHOWN),
@@ -57,8 +60,8 @@ def test_six_comparisons_of_noise_find_an_effect_as_seldom_as_one():
     ("value", "control", "verdict", "words"),
     [
         (6, 1, Verdict.SHOWN, "Noise: 1.0"),
-        (6, 5, Verdict.NOT_TESTABLE, "Noise: 5.0, which meets the threshold"),
-        (6, None, Verdict.NOT_TESTABLE, "None, so passing proves nothing"),
+        (6, 5, Verdict.UNDECIDED, "Noise: 5.0, which meets the threshold"),
+        (6, None, Verdict.UNDECIDED, "None, so passing proves nothing"),
         (6, math.nan, Verdict.TOO_SMALL, "Noise: nan"),
         (2, None, Verdict.NOT_SHOWN, ""),
     ],
@@ -67,6 +70,24 @@ def test_only_a_control_that_fails_lets_a_claim_be_shown(value, control, verdict
     control = None if control is None else Control("Noise", claims.over_range(control))
     claim = Claim("a", "", None, "", claims.over_range(value), claims.at_least(3), control=control)
     assert (claim.verdict, claim.control_result) == (verdict, words)
+
+
+@pytest.mark.parametrize(
+    ("value", "control", "verdict"),
+    [(1, -1, Verdict.SMALLER), (1, 1, Verdict.UNDECIDED), (6, 1, Verdict.UNDECIDED)],
+)
+def test_a_control_with_any_gain_leaves_a_gain_undecided(value, control, verdict):
+    control = Control("Noise", claims.over_range(control))
+    claim = Claim("a", "", None, "", claims.over_range(value), claims.gain(5), control=control)
+    assert claim.verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("rule", "words"),
+    [(claims.gain(2.7), "above 0, and reach 2.7%."), (claims.at_most(5), "below 5%.")],
+)
+def test_a_criterion_has_its_bars_and_its_unit(rule, words):
+    assert Claim("a", "", None, "", None, rule, "%").criterion.endswith(words)
 
 
 def test_one_seed_decides_nothing():

@@ -68,6 +68,15 @@ def test_the_terminal_gets_one_screen(paper, results):
     assert max(map(len, lines)) <= 100
 
 
+def test_no_label_hides_what_was_measured(paper, results):
+    for claim in paper.load().judge(results):
+        if claim.rule is None:
+            continue
+        assert claim.verdict != Verdict.NOT_TESTABLE
+        if claim.verdict == Verdict.SHOWN and claim.rule.sign > 0:
+            assert claim.estimate.high >= claim.rule.least
+
+
 def test_the_overview_counts_the_verdicts(paper, results):
     counts = collections.Counter(claim.verdict for claim in paper.load().judge(results))
     verdicts = read("index.md").partition("## All verdicts")[2].partition("\n## ")[0]
