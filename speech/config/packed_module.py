@@ -15,6 +15,7 @@ import cattrs
 
 from ...core.quantization.files import packed_file
 from ..text import Vocabulary
+from .packed_recognizer import FORMAT
 from .run import DataConfig
 from .stored_config import upgrade_config
 
@@ -34,6 +35,8 @@ class Description:
 def add_description(header: Mapping[str, str], description: Description) -> dict[str, str]:
     """Returns the header of a file of weights with the description of its recognizer."""
     fields = cattrs.unstructure(description)
+    # Release 0.12.0 checks no format here, and would ignore the features. It fails without "data".
+    fields |= {"format": FORMAT, "config": {"data": fields.pop("data")}}
     # Where a header has "contents", the checksum covers no other entry of it.
     if "contents" not in header:
         return {**header, _KEY: json.dumps(fields)}
@@ -60,6 +63,9 @@ def read_description(path: str | os.PathLike[str]) -> Description | None:
             fields = json.loads(header["contents"])["notes"].get(_KEY)
         if fields is None:
             return None
+        if fields.get("format", FORMAT) != FORMAT:
+            raise ValueError(f"its format {fields['format']!r:.40} needs a newer gossamer")
+        config = fields["config"] if "format" in fields else {"data": fields["data"]}  # of 0.12.0
         # Fill in the data options that the file's release applied without storing them.
-        data = upgrade_config({"data": fields["data"]})["data"]
+        data = upgrade_config(config)["data"]
         return cattrs.structure(fields | {"data": data}, Description)

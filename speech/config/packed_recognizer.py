@@ -19,9 +19,8 @@ from .bundled import shipped_file as shipped_file
 from .run import SpeechConfig
 from .stored_config import upgrade_config
 
-FORMAT = "gossamer-recognizer-2"
-TRUNK_FORMAT = "gossamer-recognizer-3"  # stores a frozen encoder's digest, not its weights
-FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # supported for loading
+FORMAT = "gossamer-recognizer-4"  # Earlier ones have the default features, and no subwords.
+FORMATS = (*(f"gossamer-recognizer-{n}" for n in (1, 2, 3)), FORMAT)  # supported for loading
 # For the missing-file error.
 REMEDY = (
     "check the path, or rerun `gossamer train transducer` with its run folder to write it. In a "

@@ -37,7 +37,8 @@ from .network import PretrainedNetwork, Report
 FORMAT = "gossamer-quantized-layers-1"
 # The speech models' own files hold the same variables, beside a configuration and a vocabulary.
 _SPEECH_FORMATS = (
-    *(f"gossamer-{kind}-{n}" for kind in ("recognizer", "language-model") for n in (1, 2, 3)),
+    *(f"gossamer-recognizer-{n}" for n in (1, 2, 3, 4)),
+    *(f"gossamer-language-model-{n}" for n in (1, 2, 3)),
     *(f"gossamer-hybrid-{n}" for n in (1, 2)),
 )
 FORMATS = *_SPEECH_FORMATS, FORMAT  # all that `load` accepts

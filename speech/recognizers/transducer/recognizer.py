@@ -23,7 +23,6 @@ from ...config.packed_recognizer import (
     FORMAT,
     FORMATS,
     REMEDY,
-    TRUNK_FORMAT,
     read_header,
     shipped_file,
 )
@@ -76,7 +75,7 @@ def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
     }
     # A frozen encoder (`trunk`) is not stored; its digest lets `load` verify it.
     if (name := recognizer.config.model.trunk) is not None:
-        header |= {"format": TRUNK_FORMAT, "trunk": trunk.find(name).digest}
+        header["trunk"] = trunk.find(name).digest
     packing.write(path, recognizer.params, header)
 
 

@@ -175,7 +175,7 @@ def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
 def test_other_files_are_refused(pack, tmp_path):
     with pytest.raises(ValueError, match="there is no such file"):
         packed_transducer.read(tmp_path / "none")
-    header, tensors = packed_file.read_tensors(pack()[1], ["gossamer-recognizer-2"], "", "")
+    header, tensors = packed_file.read_tensors(pack()[1], ["gossamer-recognizer-4"], "", "")
     del tensors["params/output/bias"]
     del header["sha256"]
     save_file(tensors, tmp_path / "damaged", header)
