@@ -159,5 +159,5 @@ def test_a_model_standardizes_other_folders_as_it_did_its_own(tmp_path, monkeypa
         np.testing.assert_allclose(found, expected, rtol=1e-5)  # inputs rounded otherwise
     by_folder = experiment.score_model(tmp_path / "run", tmp_path / "darker")
     assert classifier.evaluate(model, vision.open_data(str(tmp_path / "darker"))) == by_folder
-    with pytest.warns(UserWarning, match=r"brighter or darker.*the same sensor"):
+    with logs.logs(r"brighter or darker.*the same sensor"):
         vision.classify(model, [np.uint8(darker[0] >> 1)])
