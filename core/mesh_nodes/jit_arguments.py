@@ -10,7 +10,7 @@ stack frames, the innermost first. A function under ``diagnostics.optional(fallb
 fallback if JAX's internals have changed.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -23,7 +23,13 @@ from ..replicas import chain_order
 from .paths import Path
 
 _JIT, _TRACING = "jax._src.pjit", "jax._src.interpreters.partial_eval"  # modules of JAX
-_SHARD_MAP = "_shard_map_staging"  # the function of JAX that traces its body
+# Other functions of JAX that trace a body, each with the variable that holds its flat arguments.
+_ARGUMENTS_OF = {
+    "_shard_map_staging": "args",
+    "scan": "args",
+    "while_loop": "init_val_flat",
+    "fun_remat": "args_flat",
+}
 # `pmap`, `shard_map` and mixed precision apply these to the arguments that they pass on.
 _KEEP_VALUES = ("squeeze", "pvary", "convert_element_type", "stop_gradient")
 
@@ -78,16 +84,18 @@ def find_shardings(arrays: Mapping[Path, Any]) -> dict[Path, jax.NamedSharding]:
 
 
 @diagnostics.optional({})
-def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
-    """Traces arrays back to concrete ones, through `jit`, `vmap`, `shard_map` and autodiff.
+def find_sources(arrays: Mapping[str, Any], known: Iterable[Any] = ()) -> dict[str, Any]:
+    """Traces arrays back through JAX's transformations, to concrete arrays or `known` tracers.
 
-    A source may have another dtype. For a mapped array, it is the full array before mapping.
+    A source may have another dtype. For a mapped array, it is the full array before mapping, and
+    for the carry of a loop, its first value.
     """
-    passed = {id(x.tracer): x.value for x in _list_arguments(with_shard_maps=True)}
+    passed = {id(x.tracer): x.value for x in _list_arguments(only_jit=False)}
+    known_ids = {*map(id, known)}
 
     def trace_back(array: Any) -> Any:
         """Returns the concrete array from which `array` comes unchanged; None if there is none."""
-        if not isinstance(array, Tracer):
+        if not isinstance(array, Tracer) or id(array) in known_ids:
             return array
         if id(array) in passed:
             return trace_back(passed[id(array)])
@@ -103,28 +111,28 @@ def find_sources(arrays: Mapping[str, Any]) -> dict[str, Any]:
     return {name: source for name, source in sources.items() if source is not None}
 
 
-def _list_arguments(*, with_shard_maps: bool = False) -> list[_Argument]:
+def _list_arguments(*, only_jit: bool = True) -> list[_Argument]:
     """Pairs each tracer argument with the value passed for it, for all ``jax.jit`` on the stack.
 
     While ``jax.jit(f)(x)`` traces `f`, one frame of JAX holds `x`, and a deeper frame holds the
-    tracer that `f` receives instead. Outer calls come first in the result. `with_shard_maps`
-    includes the arguments of ``jax.shard_map``.
+    tracer that `f` receives instead. Outer calls come first in the result. Without `only_jit`, it
+    includes the arguments of ``shard_map``, loops and ``checkpoint``.
     """
     arguments: list[_Argument] = []
     passed: list[tuple[Any, Any]] = []  # (value, in_sharding), until their tracers are found
     # The strings below name JAX's own local variables; "args_ft" holds the flattened arguments.
     for frame in reversed(list(chain_order.callers())):
-        module = _module_of(frame)
+        module, name = _module_of(frame), frame.f_code.co_name
         variables = frame.f_locals if module in (_JIT, _TRACING) else {}
         if module == _JIT and "args_ft" in variables:
             values = list(variables["args_ft"])
             in_shardings = variables.get("in_shardings_flat", [None] * len(values))
             passed = list(zip(values, in_shardings, strict=True))
-        elif with_shard_maps and frame.f_code.co_name == _SHARD_MAP:
-            passed = [(value, None) for value in frame.f_locals["args"]]
+        elif not only_jit and name in _ARGUMENTS_OF and str(module).startswith("jax._src."):
+            passed = [(value, None) for value in frame.f_locals.get(_ARGUMENTS_OF[name], ())]
         elif module == _TRACING and "in_tracers" in variables:
             tracers = list(variables["in_tracers"])
-            if len(tracers) == len(passed):  # Otherwise JAX traces something else, such as a loop.
+            if len(tracers) == len(passed):  # Otherwise JAX traces something else.
                 for tracer, (value, in_sharding) in zip(tracers, passed, strict=True):
                     arguments.append(_Argument(tracer, value, in_sharding))
             passed = []

@@ -367,12 +367,15 @@ class Plan(Opaque):
             for name, x in params.items()
             if candidates.is_large(x) and recipes.selects_own_weights(self.policy.weight(name))
         }
-        # Under `jax.jit` or `jax.grad`, `find_sources` gives the concrete arrays behind tracers.
-        for name, array in jit_arguments.find_sources(large).items():
-            was_read = self._array_ids.get(name) == id(array)
+        # Under JAX's transformations, `find_sources` gives the concrete arrays behind tracers.
+        for name, source in jit_arguments.find_sources(large).items():
+            # Each host has all values of a replicated array.
+            is_replicated = isinstance(source, jax.Array) and source.is_fully_replicated
+            array = source.addressable_data(0) if finds_buffers and is_replicated else source
+            was_read = self._array_ids.get(name) == id(source)
             if not constants.is_at_hand(array) or (was_read and not again):
                 continue
-            self._array_ids = {**self._array_ids, name: id(array)}
+            self._array_ids = {**self._array_ids, name: id(source)}
             if finds_buffers:
                 self.constants = self.constants | candidates.find_constants({name: array})
             elif zeros.has_structural_zeros(array):

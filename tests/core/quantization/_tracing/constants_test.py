@@ -71,6 +71,31 @@ def test_a_buffer_is_exact_without_init_and_quantized_once_it_is_trained(name):
             np.testing.assert_allclose(small(X)[0], trained, atol=ATOL)
 
 
+LOOPS = {
+    "scan": lambda step, carry: jax.lax.scan(lambda c, _: (step(c), None), carry, length=2)[0],
+    "fori_loop": lambda step, carry: jax.lax.fori_loop(0, 2, lambda _, c: step(c), carry),
+    "while_loop": lambda step, carry: jax.lax.while_loop(lambda c: ~c[1].any(), step, carry),
+    "checkpoint": lambda step, carry: jax.checkpoint(step)(carry),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["looked up", "multiplied", "frozen"])
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.sampled(0, 6)
+def test_a_buffer_that_is_only_ever_a_carry_is_exact(name, loop):
+    buffer, use = BUFFERS[name]
+    network = gossamer.quantize(make_function(use))
+
+    def step(carry):
+        params, _ = carry
+        return params, jax.vjp(network, params, X)[0][0]
+
+    start = {"table": buffer, "kernel": KERNEL}, jnp.zeros_like(X)
+    _, trained = jax.jit(lambda carry: LOOPS[loop](step, carry))(start)
+    np.testing.assert_allclose(trained, use(buffer, X), atol=ATOL)
+
+
 @pytest.mark.slow
 def test_a_table_of_sines_gets_its_gradient():
     function, params = make_function(BUFFERS["multiplied"][1]), {"table": SINES, "kernel": KERNEL}
