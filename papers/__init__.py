@@ -11,6 +11,7 @@
 
 and where it needs them
 
+    compare_sizes(plan)            the paper's networks, batches and steps beside a plan's, as rows
     pilot(data, trials)            tunes strengths and measures scatter, on validation data only
     describe_design(pilot)         sentences on the full plan: its size, its strengths, its power
     tabulate(results)              tables by their captions: rows of strings, the header first

@@ -154,6 +154,9 @@ def at_most(bar: float) -> Rule:
     return Rule(-1, bar, bar)
 
 
+UNREAD = "not in the abstract"  # stands for a figure of a paper whose text we have not read
+
+
 class Row(NamedTuple):
     """A quantity, with the paper's figure and ours in a few words each."""
 

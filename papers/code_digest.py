@@ -21,6 +21,7 @@ _PRESENTING_FILES = ("catalog.py", "claims.py", "figures.py", "report.py", "word
 _PRESENTING_NAMES = {
     "judge",
     "compare",
+    "compare_sizes",
     "describe",
     "describe_design",
     "tabulate",

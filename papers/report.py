@@ -47,7 +47,7 @@ def run(
     is_full = plan is paper.load().FULL
     folder.mkdir(parents=True, exist_ok=True)
     _write_record(paper, "long" if is_full else "short", data, trials, results, folder)
-    _write_page(paper, results, trials.origins(), folder, command, is_full=is_full)
+    _write_page(paper, plan, results, trials.origins(), folder, command)
     return results
 
 
@@ -94,16 +94,15 @@ def _write_record(
 
 def _write_page(
     paper: Paper,
+    plan: Any,
     results: dict[str, Any],
     origins: Sequence[origin.Origin],
     folder: Path,
     command: str,
-    *,
-    is_full: bool,
 ) -> None:
     """Judges results, and writes their page and figure."""
     test = paper.load()
-    claims = test.judge(results)
+    claims, is_full = test.judge(results), plan is test.FULL
     long_form = _read_long_form(paper)
     header, *rows = wording.beside_paper(test.compare(results), long_form["figures"])
     form = _describe_form(long_form, is_full)
@@ -111,7 +110,7 @@ def _write_page(
     cards = [_card(claim, long_form["verdicts"]) for claim in claims]
     tables = [
         [page.lead(caption), page.table(table[0], table[1:])]
-        for caption, table in tables_of(paper, results).items()
+        for caption, table in (sizes_of(paper, plan) | tables_of(paper, results)).items()
     ]
     figure = [page.image(png, test.CAPTION), page.lead(test.CAPTION)]
     notes = [*test.describe(results), origin.describe(origins)]
@@ -146,6 +145,14 @@ def tables_of(paper: Paper, results: dict[str, Any]) -> dict[str, list[list[str]
     """Returns the tables of a paper's test by their captions, if it has any."""
     test = paper.load()
     return test.tabulate(results) if hasattr(test, "tabulate") else {}
+
+
+def sizes_of(paper: Paper, plan: Any) -> dict[str, list[list[str]]]:
+    """Returns the table of a plan's sizes and the paper's by its caption, if the test trains."""
+    test = paper.load()
+    if not hasattr(test, "compare_sizes"):
+        return {}
+    return {"The size of the experiment:": wording.beside_paper(test.compare_sizes(plan))}
 
 
 def changed_rules_of(paper: Paper) -> Sequence[str]:

@@ -58,36 +58,69 @@ def with_interval(found, unit, digits=1):
     return f"{found.value:.{digits}f}{unit} ({found.low:.{digits}f} to {found.high:.{digits}f})"
 
 
+def our_figure(number, quantity):
+    """Returns the first number of a row in the table at the top of a paper's page."""
+    rows = catalog.find(number).load().compare(read_paper(number))
+    (row,) = [x for x in rows if x.quantity == quantity]
+    return float(re.match(r"[\d.]+", row.ours)[0])
+
+
 def four_bit_lstms(number):
-    return [with_interval(estimate(number, "first layer in float"), " points of WER")]
+    return [
+        f"{our_figure(number, 'RNN-T: WER in float'):.0f}% WER",
+        with_interval(estimate(number, "first layer in float"), " points"),
+        f"quantization {estimate(number, 'makes an RNN-T').value:.1f}",
+    ]
 
 
 def four_bit_fusion(number):
-    gain = estimate(number, "keeps most of the gain").value
-    return [f"{gain:.1f} points", with_interval(estimate(number, "nearly as accurate"), " points")]
+    scores = read_paper(number)["scores"]
+    return [
+        f"{estimate(number, 'keeps most of the gain').value:.1f} points",
+        with_interval(estimate(number, "nearly as accurate"), " points"),
+        f"float's {np.sum(scores['float']) / np.sum(scores['words']):.0%}",
+        "frozen encoder",
+    ]
 
 
 def length_perturbation(number):
     claims = catalog.find(number).load().judge(read_paper(number))
     assert {claim.verdict for claim in claims} == {"not shown"}
-    return [with_interval(estimate(number, "Length perturbation lowers"), "%")]
+    gain = with_interval(estimate(number, "Length perturbation lowers"), "%")
+    return [f"WER of {our_figure(number, 'Baseline WER'):.0f}%", gain]
+
+
+def span_of(values, digits):
+    return f"{min(values):.{digits}f} to {max(values):.{digits}f}"
 
 
 def exposure_bias(number):
     assert estimate(number, "SwitchOut reduces").value > 60
     assert estimate(number, "So does scheduled sampling").value > 60
-    assert estimate(number, "SwitchOut lowers").high < 0
-    return ["over 60%", f"rises by {-estimate(number, 'Scheduled sampling lowers').value:.1f}%"]
+    rises = [-estimate(number, f"{x} lowers").value for x in ("SwitchOut", "Scheduled sampling")]
+    return ["over 60%", f"WER of {our_figure(number, 'Baseline WER'):.0f}%", span_of(rises, 1)]
 
 
 def decentralized_sgd(number):
-    lstm = estimate(number, "LSTMs")
-    return [f"{-lstm.value:.0f}% lower", f"({-lstm.high:.0f} to {-lstm.low:.0f})"]
+    mlp, cnn, lstm = (estimate(number, x).value for x in ("An MLP", "CNNs", "LSTMs"))
+    return [f"{mlp:.0f}% higher", f"CNN needs a {-cnn:.0f}% lower", f"DBLSTM a {-lstm:.0f}% lower"]
 
 
 def asynchronous_training(number):
-    slowdowns = read_paper(number)["slowdowns"]
-    return [f"{slowdowns[x][1]:.1f} times" for x in ("random ring", "delay-by-one")]
+    results = read_paper(number)
+    per_epoch = [estimate(number, f"{n} workers, delay-by-one").value for n in (16, 32, 64)]
+    losses = {x: np.sum(runs["equally fast"]["loss"]) for x, runs in results["clocks"].items()}
+    by_time = [
+        100 * (losses["delay-by-one"] / losses[f"{x} ring"] - 1) for x in ("fixed", "random")
+    ]
+    variants = "fixed ring", "random ring", "Delay-by-one"
+    deficits = [-estimate(number, f"{x} beats synchronous").value for x in variants]
+    return [
+        *(f"{results['slowdowns'][x][1]:.1f} times" for x in ("random ring", "delay-by-one")),
+        f"{span_of(per_epoch, 1)}% below",
+        f"{span_of(by_time, 0)}% above at equal time",
+        f"{span_of(deficits, 0)}% above synchronous",
+    ]
 
 
 def scalecom(number):
@@ -96,20 +129,29 @@ def scalecom(number):
         percents = {
             member.name: 100 * json.load(archive.extractfile(member))["accuracy"]
             for member in archive
-            if re.fullmatch(r"cifar-study/.*-b1-.*/result.json", member.name)
+            if re.fullmatch(r"cifar-study/.*/result.json", member.name)
         }
-    dense, sparse = (np.mean(select(percents, f"-{method}-")) for method in ("ssgd", "clt_k_65"))
-    return [f"{mlp:.1f} points", f"loses {dense - sparse:.1f}"]
+
+    def loss(method, batch):
+        dense, sparse = (select(percents, f"-{x}-b{batch}-") for x in ("ssgd", method))
+        return np.mean(dense) - np.mean(sparse)
+
+    # The paper turns the low-pass filter on for large batches.
+    losses = loss("clt_k_65", 1), loss("clt_k_65_all", 1), loss("scalecom_65_all", 8)
+    return [f"{mlp:.1f} points", f"loses {span_of(losses, 1)}"]
 
 
 def span_attribution(number):
     assert estimate(number, "TracIn++ beats TracIn").high < 0
     assert estimate(number, "TracIn++ beats influence").high < 0
-    return [f"correlation {estimate(number, 'faithful').value:.2f}"]
+    methods = read_paper(number)["methods"]
+    words = {"TracInF": "correlation of", "TracIn++": "TracIn++ with", "chance": "scores reach"}
+    return [f"{x} {np.mean(methods[name]['faithfulness']):.2f}" for name, x in words.items()]
 
 
 def excitons(number):
-    return [f"{estimate(number, 'optically active').value:.0f}%"]
+    bright, higher = (estimate(number, x).value for x in ("optically active", "the continuum"))
+    return [f"up to {bright:.0f}%", f"only {higher:.0f}%"]
 
 
 def magnets(number):

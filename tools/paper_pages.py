@@ -14,7 +14,7 @@ import io
 import json
 import re
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +37,7 @@ def sections(paper: catalog.Paper) -> dict[str, str]:
         wording.markdown_table(wording.beside_paper(test.compare(results))),
         f"![Our results for arXiv:{paper.number}](../figures/{paper.number}.png)",
         textwrap.fill(test.CAPTION, WIDTH),
+        *_captioned(report.sizes_of(paper, test.FULL)),
     ]
     verdicts = [
         f"    {full['command']}",
@@ -44,9 +45,8 @@ def sections(paper: catalog.Paper) -> dict[str, str]:
         _bullets(
             [f"{results['data']}.", *test.describe(results), origin.describe(full["origins"])]
         ),
+        *_captioned(report.tables_of(paper, results)),
     ]
-    for caption, rows in report.tables_of(paper, results).items():
-        verdicts += [textwrap.fill(caption, WIDTH), wording.markdown_table(rows)]
     if (path := _stored_path(paper, "pilot")).exists():
         pilot = _read(path)
         design = [*test.describe_design(pilot["results"]), origin.describe(pilot["origins"])]
@@ -111,6 +111,12 @@ def _stored_path(paper: catalog.Paper, form: str) -> Path:
 
 def _read(path: Path) -> dict[str, Any]:
     return json.loads(path.read_text(encoding="utf-8"))
+
+
+def _captioned(tables: dict[str, list[list[str]]]) -> Iterator[str]:
+    for caption, rows in tables.items():
+        yield textwrap.fill(caption, WIDTH)
+        yield wording.markdown_table(rows)
 
 
 def _bullets(notes: Iterable[str]) -> str:

@@ -149,7 +149,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         return beats("a", text, scheme, ("synchronous",), 16, len(VARIANTS))
 
     def is_fastest(workers: int) -> Claim:
-        text = f"With {workers} workers, delay-by-one beats both rings."
+        text = f"With {workers} workers, delay-by-one beats both rings per epoch."
         return beats("d", text, "delay-by-one", RINGS, workers, len(WORKERS))
 
     def tolerates(ring: str) -> Claim:
@@ -198,7 +198,7 @@ def _gain(results: dict[str, Any], scheme: str, rival: str, workers: int = 16) -
 
 
 def compare(results: dict[str, Any]) -> list[Row]:
-    """Returns the slowdowns of table IV, and three gains of tables II and III."""
+    """Returns the slowdowns of table IV, three gains of tables II and III, and one by time."""
 
     def listed(values: Any) -> str:
         return ", ".join(f"{x:.1f}" for x in values)
@@ -213,7 +213,7 @@ def compare(results: dict[str, Any]) -> list[Row]:
     ]
     pairs = (
         ("Random over fixed ring, 64 workers", "random ring", "fixed ring", 64),
-        ("Delay-by-one over random ring, 64 workers", "delay-by-one", "random ring", 64),
+        ("Delay-by-one over random ring per epoch, 64 workers", "delay-by-one", "random ring", 64),
         ("Delay-by-one over synchronous SGD", "delay-by-one", "synchronous", 16),
     )
     gains = [
@@ -224,22 +224,47 @@ def compare(results: dict[str, Any]) -> list[Row]:
         )
         for name, scheme, rival, workers in pairs
     ]
-    return slowdowns + gains
+    by_time = Row(
+        "Delay-by-one over random ring at equal time, 16 workers",
+        "",
+        f"loss gain {gain_at_equal_time(results, 'random ring').describe('%', 1)}",
+    )
+    return [*slowdowns, *gains[:2], by_time, gains[2]]
+
+
+def gain_at_equal_time(results: dict[str, Any], ring: str) -> Estimate:
+    """Estimates delay-by-one's loss reduction versus a ring, if all workers are equally fast."""
+    runs = (results["clocks"][scheme]["equally fast"] for scheme in ("delay-by-one", ring))
+    return over_splits(*_reduction(*runs))
+
+
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns the paper's network, batch and steps beside ours."""
+    recipe = plan.recipe
+    steps = EPOCHS * (recipe.epoch // LARGE)
+    return [
+        Row("Layers x cells per direction", "6 x 512", f"{recipe.layers} x {recipe.cells}"),
+        Row("Large batch: workers x segments", "16 x 512", f"16 x {LARGE // 16}"),
+        # An epoch of 2,000 hours has 30 million segments, by arXiv:2112.01433.
+        Row(f"Steps of {EPOCHS} epochs at that batch", "about 60,000", f"{steps:,}"),
+    ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    recipe, lockstep = results["recipe"], results["lockstep"]
+    lockstep = results["lockstep"]
     rates = np.array([lockstep[name]["rate"] for name in results["rates"]])  # [arms, splits]
     is_lowered = rates < np.array([*results["rates"].values()])[:, None]
     default_order = _gain(results, DEFAULT_ORDER, "synchronous").describe("%", 1)
     return [
-        f"A {recipe['layers']}-layer DBLSTM with {recipe['cells']} cells trains by the paper's "
-        f"schedule on {rates.shape[1]} splits of the speakers, with 16 workers unless noted. We "
-        "judge by held-out loss, and take the paper's relative WER gains as the gains that matter.",
+        f"A DBLSTM trains by the paper's schedule on {rates.shape[1]} splits of the speakers, with "
+        "16 workers unless noted. We judge by held-out loss, and take the paper's relative WER "
+        f"gains as the claimed sizes, or {LEAST_GAIN}% where it has none.",
         f"{is_lowered.sum()} of {rates.size} runs diverged, and were repeated at lower rates.",
         f"In simulated time, a gradient's duration varies by {VARIATION:.0%}, and equals that of "
-        "sending the weights twice.",
+        "sending the weights twice. Delay-by-one waits for each round's slowest worker, so at "
+        "equal time it takes fewer steps. Its loss reduction versus the fixed ring is then "
+        f"{gain_at_equal_time(results, 'fixed ring').describe('%', 1)}.",
         "In gossamer's default order (ATC), the fixed ring's loss reduction versus synchronous SGD "
         f"is {default_order}.",
     ]

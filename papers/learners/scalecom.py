@@ -20,7 +20,7 @@ from ...core import read_text
 from ...core.gradient_compression import clt_k, error_feedback, local_top_k
 from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
-from ..claims import Claim, Control, Row, over_range, over_seeds
+from ..claims import UNREAD, Claim, Control, Row, over_range, over_seeds
 from ..recognizers import dblstm
 from ..recognizers.fusion_data import MANIFEST, TEXT
 from ..trials import Trials
@@ -387,9 +387,20 @@ def compare(results: dict[str, Any]) -> list[Row]:
         ("text", "language", 400),
         ("speech", "speech", 400),
     ):
-        quantity = f"Accuracy lost at {rate}x: {name}"
+        quantity = f"Accuracy that an MLP loses at {rate}x: {name}"
         rows.append(Row(quantity, "not significant", accuracy_lost(setting, rate)))
     return rows
+
+
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns the abstract's replicas and batches beside ours."""
+    usual, *_, most = plan.learners
+    return [
+        Row("Networks", UNREAD, "MLPs with about 3,000 weights"),
+        Row("Replicas", "up to 64", f"{usual} to {most}"),
+        Row("Batch", "up to 8 to 12 times the usual", f"{usual * ROWS:,} to {most * ROWS:,}"),
+        Row("Steps", UNREAD, f"{plan.steps:,}"),
+    ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
@@ -399,7 +410,7 @@ def describe(results: dict[str, Any]) -> list[str]:
         x: np.mean(results[x]["1"]["test"]) for x in (f"images, {usual}", "language", "speech")
     }
     return [
-        f"MLPs with about 3,000 weights train for {steps:,} steps, the first 5% uncompressed. Each "
+        "The first 5% of the steps are uncompressed. Each "
         f"element is sent about {steps // 65} times at a compression ratio of 65, and "
         f"{steps // 400} times at 400. At least one element of every array is sent in each step.",
         "The tasks are to classify images, predict the next character of a text, and classify "

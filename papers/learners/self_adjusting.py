@@ -23,7 +23,7 @@ from .self_adjusting_trials import (
     smoothing,
 )
 from .self_adjusting_trials import measure as measure
-from .workers import Recipe
+from .workers import EPOCHS, Recipe
 
 _GUESSED_LIMITS = {"MLP": 1.26, "CNN": 1.0, "DBLSTM": 3.17}
 _PILOT_LIMITS = _GUESSED_LIMITS | {"DBLSTM": 2.52}
@@ -182,17 +182,37 @@ def compare(results: dict[str, Any]) -> list[Row]:
     return rows
 
 
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns the paper's batches and training beside ours."""
+    recipe = plan.recipe
+
+    def ours(network: str, steps: int) -> str:
+        arm = ARMS[network]
+        return f"{arm.workers} x {arm.batch // arm.workers}, {steps:,} steps"
+
+    dblstm_steps = EPOCHS * (recipe.epoch // ARMS["DBLSTM"].batch)
+    # The paper counts its epochs: 320 of 50,000 images, and 20 of 4 million segments.
+    return [
+        Row("MLP: workers x images", "5 x 400", ours("MLP", plan.steps)),
+        Row("CNNs: workers x images", "up to 16 x 512, about 2,000 steps", ours("CNN", plan.steps)),
+        Row(
+            "DBLSTM: workers x segments",
+            "up to 16 x 512, about 10,000 steps on 300 hours",
+            ours("DBLSTM", dblstm_steps),
+        ),
+        Row("DBLSTM: layers x cells per direction", "6 x 512", f"{recipe.layers} x {recipe.cells}"),
+    ]
+
+
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     recipe, count = results["recipe"], len(results["stable"]["DBLSTM"]["SSGD"])
     if recipe == dataclasses.asdict(FULL.recipe) and count < FULL.splits:
         count = f"{count} of the {FULL.splits} planned"
     gaussian = over_seeds(results["diagnoses"]["DPSGD"]["gaussian"]).describe("", 2)
-    mlp, cnn, dblstm = (ARMS[name].batch for name in ("MLP", "CNN", "DBLSTM"))
     return [
-        f"As in the paper, the MLP has five workers that all average (batch {mlp:,}). A two-layer "
-        f"CNN (batch {cnn}) and a {recipe['layers']}-layer DBLSTM with {recipe['cells']} cells "
-        f"({dblstm} segments) have 16 workers that average in random pairs. "
+        "As in the paper, the MLP's workers all average. Those of a two-layer CNN and of the "
+        "DBLSTM average in random pairs. "
         f"There are {count} repetitions, each with a new seed and split of the speakers.",
         "A run is stable if its final training loss is below 2/3 of a uniform guess's loss. Each "
         f"seed searches the limit in steps of {RATE_FACTOR - 1:.0%}.",

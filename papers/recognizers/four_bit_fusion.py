@@ -17,11 +17,11 @@ from ... import quantize, speech
 from ...core.quantization import deploy_variables, sawb_plus
 from ...core.quantization.files.model_size import compression_report
 from .. import claims, figures
-from ..claims import Claim, Control, Row
+from ..claims import UNREAD, Claim, Control, Row
 from ..trials import Trials, by_key
 from . import fusion_data
 from .fusion_data import Scored
-from .fusion_system import Fusion, Steps, Systems
+from .fusion_system import BATCH_SECONDS, TRANSDUCER, Fusion, Steps, Systems
 from .speaker_intervals import over_splits, predict_power
 
 
@@ -269,13 +269,28 @@ def compare(results: dict[str, Any]) -> list[Row]:
     float_gain, gain_in_4_bits = (_gain_of_fusion(results, x).value for x in _COMPARED)
     kept = f"{gain_in_4_bits / float_gain:.0%}" if float_gain > 0 else "float gains nothing"
     return [
-        Row("WER increase of 4 bits, with fusion", "nearly none", cost.figure),
+        Row("WER increase of 4 bits (ours above a frozen encoder)", "nearly none", cost.figure),
         Row("Further increase with naive quantizers", "claimed", naive_cost.figure),
         Row("WER reduction from fusion, in 4 bits", "over 1.5 points", gain.figure),
         Row("Share of float's reduction", "most", kept),
         Row(
             "Compression, at the paper's assumed size", "7.6 times", f"{results['ratio']:.1f} times"
         ),
+    ]
+
+
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns what is in 4 bits, and how long it trains."""
+    steps = plan.steps
+    return [
+        Row(
+            "In 4 bits",
+            "the RNN-T and its language models",
+            f"the same, but only {TRANSDUCER.encoder_layers} encoder layer, above a frozen encoder",
+        ),
+        Row("Batch of the RNN-T", UNREAD, f"{BATCH_SECONDS} seconds"),
+        Row("Steps of the RNN-T in float", UNREAD, f"{steps.ctc + steps.transducer:,}"),
+        Row("Steps of each network in 4 bits", UNREAD, f"{steps.retraining:,}"),
     ]
 
 

@@ -192,8 +192,9 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def compare(results: dict[str, Any]) -> list[Row]:
-    """Returns the cost of naive quantization and of the paper's recipe."""
-    return [
+    """Returns the WER in float, and the cost of naive quantization and of the paper's recipe."""
+    in_float = over_splits(results["float"]["errors"], results["words"]).value
+    return [Row("DBLSTM: WER in float", f"{PUBLISHED['float']}%", f"{in_float:.1f}%")] + [
         Row(
             f"DBLSTM, {name}: WER increase",
             f"{_published_cost(row)} points",
@@ -208,12 +209,10 @@ def describe(results: dict[str, Any]) -> list[str]:
     recipe, splits = results["recipe"], len(results["words"])
     is_unfinished = recipe == dataclasses.asdict(FULL.recipe) and splits < FULL.splits
     count = f"{splits} of the {FULL.splits} planned" if is_unfinished else splits
-    in_float = over_splits(results["float"]["errors"], results["words"]).value
     notes = [
-        f"The DBLSTM has {recipe['layers']} layers of {recipe['cells']} cells, and {in_float:.1f}% "
-        f"WER in float ({count} splits). Every policy, and float too, fine-tunes the same float "
-        "network; the paper trained these rows from scratch. Targets come from one alignment of "
-        "all speakers."
+        f"The DBLSTM trains on {count} splits. Every policy, and float too, fine-tunes the same "
+        "float network; the paper trained these rows from scratch. Targets come from one "
+        "alignment of all speakers."
     ]
     if _loss_reduction(results, "float", "8 bits").low > 0:
         notes.append(

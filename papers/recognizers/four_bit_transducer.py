@@ -155,8 +155,9 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def compare(results: dict[str, Any]) -> list[Row]:
-    """Returns the points of WER that naive quantization and the paper's recipe cost."""
-    return [
+    """Returns the WER in float, and what naive quantization and the paper's recipe add to it."""
+    in_float = Row("RNN-T: WER in float", f"{_PUBLISHED['float']}%", f"{_float_wer(results):.1f}%")
+    return [in_float] + [
         Row(
             f"RNN-T, {label}: WER increase",
             f"{_published_cost(name):.1f} points",
@@ -166,16 +167,19 @@ def compare(results: dict[str, Any]) -> list[Row]:
     ]
 
 
+def _float_wer(results: dict[str, Any]) -> float:
+    return 100 * np.sum(results["float"]) / np.sum(results["words"])
+
+
 def _published_cost(name: str) -> float:
     return _PUBLISHED[name] - _PUBLISHED["float"]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
-    wer = 100 * np.sum(results["float"]) / np.sum(results["words"])
     return [
-        f"The RNN-T has {wer:.1f}% WER in float ({len(results['words'])} splits). Each quantized "
-        "model is compared with a float model that trained equally long."
+        f"The RNN-T trains on {len(results['words'])} splits. Each quantized model is compared "
+        "with a float model that trained equally long."
     ]
 
 

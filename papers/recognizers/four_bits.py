@@ -12,7 +12,8 @@ import numpy as np
 from .. import figures
 from ..claims import Claim, Row
 from ..trials import Trials
-from . import four_bit_hybrid, four_bit_transducer, split_figures
+from . import four_bit_hybrid, four_bit_hybrid_trials, four_bit_transducer, rnnt, split_figures
+from .speed_replicas import BATCH_SIZE
 
 CAPTION = "The paper's tables 1 and 2, from our runs. A gray dot is a split."
 CHANGED_RULES = (
@@ -56,6 +57,32 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 def compare(results: dict[str, Any]) -> list[Row]:
     """Returns what naive quantization and the paper's recipe cost each network."""
     return [row for name, test in _NETWORKS.items() for row in test.compare(results[name])]
+
+
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns the paper's networks, batches and training beside ours."""
+    hybrid, transducer = plan.hybrid.recipe, plan.transducer
+    setup = transducer.setup
+    return [
+        Row("DBLSTM: layers x cells per direction", "4 x 512", f"{hybrid.layers} x {hybrid.cells}"),
+        Row("DBLSTM: batch, in segments", "128", f"{four_bit_hybrid_trials.BATCH}"),
+        Row(
+            "DBLSTM: training",
+            "20 epochs of 262 hours",
+            f"{hybrid.steps:,} steps, and {hybrid.fine_tuning_steps:,} more in 4 bits",
+        ),
+        Row(
+            "RNN-T: layers x cells per direction",
+            "6 x 640",
+            f"{rnnt.NETWORK.encoder_layers} x {rnnt.NETWORK.encoder_size}",
+        ),
+        Row("RNN-T: batch, in utterances", "64, and 512 in 4 bits", f"{BATCH_SIZE}"),
+        Row(
+            "RNN-T: training",
+            "20 epochs of 300 hours, and at least 8 more in 4 bits",
+            f"{setup.first_steps + setup.steps:,} steps, and {transducer.steps:,} more in 4 bits",
+        ),
+    ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:

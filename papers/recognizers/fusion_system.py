@@ -41,6 +41,7 @@ LANGUAGE_MODELS = {
     "external": speech.LanguageModelConfig(size=256, embedding_size=32, dropout=0.0),
     "source": speech.LanguageModelConfig(size=96, embedding_size=32, dropout=0.0),  # as predictor
 }
+BATCH_SECONDS = 64  # four recordings of LibriSpeech
 PEAK_RATE = 1e-2
 RETRAINING_RATE = 3e-3
 CTC_WEIGHT = 0.3  # of the auxiliary loss, as in `gossamer train transducer`
@@ -127,7 +128,7 @@ class Systems:
         batches = speech.batches(
             self.corpus,
             batch_size=16,
-            batch_seconds=64,  # four recordings of LibriSpeech
+            batch_seconds=BATCH_SECONDS,
             num_buckets=1,
             frozen_encoder=TRANSDUCER.trunk,
             seed=seed,

@@ -84,6 +84,11 @@ def compare(results: dict[str, Any]) -> list[Row]:
     ]
 
 
+def compare_sizes(plan: regularizer_study.Plan) -> list[Row]:
+    """Returns the paper's network, batch and training beside ours."""
+    return regularizer_claims.compare_sizes(plan.setup, published_batch=64)
+
+
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     recipe = results["recipes"]["both"]

@@ -22,6 +22,18 @@ from .speed_replicas import BATCH_SIZE, Batch, SpeedReplicas
 Variables = dict[str, Any]
 Noise = Callable[[jax.Array, Batch, float], Batch]  # of a key, a batch, and the share of steps done
 
+NETWORK = speech.TransducerConfig(
+    encoder_layers=2,
+    encoder_size=64,
+    reduce_after=(0, 1),
+    embedding_size=32,
+    predictor_size=32,
+    joiner_size=48,
+    joiner="additive",
+    dropout=0.1,
+    embedding_dropout=0.05,
+    dropconnect=0.0,
+)
 PEAK_RATE = 1e-2
 CTC_WEIGHT = 0.3  # of an auxiliary loss that speeds up the start, as in `gossamer train transducer`
 MAX_LABELS = 80  # of a hypothesis; more than 7 s of speech usually have
@@ -70,19 +82,7 @@ class Study:
         self.vocabulary = self.speakers.corpus.vocabulary
         self.split = functools.cache(functools.partial(self.speakers.split, is_pilot=is_pilot))
         self.trials = trials.of("rnnt", (setup, is_pilot), self.speakers.contents())
-        config = speech.TransducerConfig(
-            encoder_layers=2,
-            encoder_size=64,
-            reduce_after=(0, 1),
-            embedding_size=32,
-            predictor_size=32,
-            joiner_size=48,
-            joiner="additive",
-            dropout=0.1,
-            embedding_dropout=0.05,
-            dropconnect=0.0,
-        )
-        self.model = speech.Transducer(config, len(self.vocabulary))
+        self.model = speech.Transducer(NETWORK, len(self.vocabulary))
 
     @functools.cached_property
     def replicas(self) -> SpeedReplicas:

@@ -17,6 +17,7 @@ from ...core import attribution
 from .. import claims, figures
 from ..claims import Claim, Control, Estimate, Row, over_seeds
 from ..trials import Trials, by_key
+from .classifier import BATCH_SIZE
 from .experiment import TOP, Experiment, Setup
 
 QUERY_SETS = 8  # into which a split is divided
@@ -152,12 +153,31 @@ def compare(results: dict[str, Any]) -> list[Row]:
         return float(np.mean(results["methods"][method][name]))
 
     rivals = f"{mean('TracIn'):.3f}; {mean('influence'):.3f}"
+    faithfulness = (mean(method, "faithfulness") for method in ("TracIn++", "chance"))
     return [
         Row("Semantic agreement of TracIn++", "highest", f"{mean('TracIn++'):.3f}"),
         Row("Of TracIn; of influence functions", "lower", rivals),
         Row("Of TracIn++ with cosines, our default", "", f"{mean('default'):.3f}"),
         Row("Of plain retrieval", "", f"{mean('retrieval'):.3f}"),
         Row("Faithfulness of TracInF", "guaranteed", f"{mean('TracInF', 'faithfulness'):.2f}"),
+        Row("Of TracIn++; of random scores", "", "{:.2f}; {:.2f}".format(*faithfulness)),
+    ]
+
+
+def compare_sizes(plan: Plan) -> list[Row]:
+    """Returns the classifier of the authors' code beside ours."""
+    setup = plan.setup
+    steps = setup.epochs * setup.texts // BATCH_SIZE
+    return [
+        Row(
+            "Classifier", "RoBERTa-large, in the authors' code", f"{setup.layers} layers of MiniLM"
+        ),
+        Row("Batch, in texts", "512", f"{BATCH_SIZE}"),
+        Row(
+            "Training",
+            "20 epochs of MAMS",
+            f"{setup.epochs} epochs of {setup.texts:,} texts, {steps:,} steps",
+        ),
     ]
 
 

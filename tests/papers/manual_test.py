@@ -1,6 +1,7 @@
 """The manual and the wheel have the verdicts that the stored results of the long forms give."""
 
 import collections
+import dataclasses
 import json
 import re
 import runpy
@@ -66,6 +67,16 @@ def test_the_terminal_gets_one_screen(paper, results):
     assert lines[0].split()[:2] == ["The", "paper"]
     assert len(lines) <= 22
     assert max(map(len, lines)) <= 100
+
+
+def test_the_sizes_on_the_page_are_those_of_the_stored_run(paper, results):
+    plan = paper.load().FULL
+    if "hybrid" in results:
+        plan, results = plan.hybrid, results["hybrid"]
+    if "recipe" in results:
+        assert results["recipe"].items() <= dataclasses.asdict(plan.recipe).items()
+    if "steps" in results:
+        assert results["steps"] == getattr(plan, "setup", plan).steps
 
 
 def test_no_label_hides_what_was_measured(paper, results):
