@@ -30,6 +30,7 @@ from .recognizers.model_files import TrainableModel as TrainableModel
 from .recognizers.model_files import load_trainable as load_trainable
 from .recognizers.model_files import save as save
 from .scoring.word_error import word_error_rate as word_error_rate
+from .text import Vocabulary as Vocabulary
 from .training.banded_loss import banded_transducer_loss as banded_transducer_loss
 from .training.banded_loss import ctc_centers as ctc_centers
 from .training.batching import batches as batches

@@ -1,18 +1,24 @@
-"""Text normalization and the character set of recognizers.
+"""Text normalization and the labels of recognizers.
 
 English becomes lower-case letters, apostrophe and space. Other languages keep their letters,
 combining marks and digits in Unicode NFC, so that spelling does not depend on the editor. For
 transcripts, `_written.make_target` decides which numerals become words. A ``Vocabulary`` maps
-characters to labels; 0 is the transducer's blank.
+text to labels, which are characters or subwords; 0 is the transducer's blank.
 """
 
+import base64
 import dataclasses
 import functools
+import os
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
+
+if TYPE_CHECKING:
+    from .subwords import Tokenizer
 
 BLANK_ID = 0
 
@@ -145,34 +151,110 @@ def _join_words(text: str) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class Vocabulary:
-    """The characters of a corpus; character ``i`` has the label ``i + 1``, and 0 is the blank.
+    """The labels of a recognizer, characters or subwords; label 0 is the blank.
+
+    A corpus has one, which `open_data` makes or is given, and `save` stores it with the model. Its
+    length counts the blank.
 
     Attributes:
-        characters: sorted, distinct, one code point each.
+        pieces: the text of each label after the blank; a space begins a word. Without a
+            SentencePiece model, they are sorted and distinct, and a text is split from the left
+            into the longest pieces.
+        sentencepiece: the model that splits texts, from `learn_bpe` or `from_sentencepiece`.
+
+    Example:
+        >>> texts = gossamer.speech.open_data("prompts").train.texts
+        >>> vocabulary = gossamer.speech.Vocabulary.learn_bpe(texts, 500)
+        >>> labels = vocabulary.encode("please hold")
+        >>> len(vocabulary), len(labels), vocabulary.decode(labels)
+        (500, 2, 'please hold')
     """
 
-    characters: tuple[str, ...]
+    pieces: tuple[str, ...]
+    sentencepiece: bytes = dataclasses.field(default=b"", repr=False, compare=False, kw_only=True)
 
     def __post_init__(self) -> None:
-        """Raises unless `characters` are one or more single characters, sorted and distinct."""
-        if not self.characters:
-            raise ValueError("`characters` must not be empty; use `Vocabulary.of(texts)`.")
-        if any(len(character) != 1 for character in self.characters):
-            raise ValueError(f"`characters` must be single characters, got {self.characters!r}.")
-        if list(self.characters) != sorted(set(self.characters)):
+        """Raises unless listed `pieces` are one or more texts, sorted and distinct."""
+        object.__setattr__(self, "pieces", tuple(self.pieces))
+        if self.sentencepiece:
+            return
+        if not self.pieces or not all(isinstance(piece, str) and piece for piece in self.pieces):
             raise ValueError(
-                f"`characters` must be sorted and distinct, got {self.characters!r}; "
-                "build one with `Vocabulary.of(texts)`."
+                "`pieces` must not be empty, and each must be a text; use `Vocabulary.of(texts)`."
+            )
+        if list(self.pieces) != sorted(set(self.pieces)):
+            raise ValueError(
+                f"`pieces` must be sorted and distinct, got {self.pieces!r:.200}; build a "
+                "vocabulary with `Vocabulary.of`, `learn_bpe` or `from_sentencepiece`."
             )
 
     @classmethod
     def of(cls, texts: Iterable[str]) -> "Vocabulary":
-        """The vocabulary of some normalized texts."""
+        """Returns the vocabulary of the characters of some normalized texts."""
         return cls(tuple(sorted(set().union(*texts))))
+
+    @classmethod
+    def learn_bpe(
+        cls, texts: Iterable[str], size: int, *, characters: Iterable[str] = ""
+    ) -> "Vocabulary":
+        """Learns subwords by byte pair encoding, with the library sentencepiece.
+
+        Args:
+            texts: normalized sentences, such as ``corpus.train.texts``. Each of their characters
+                gets a label, and the same texts give the same labels.
+            size: the number of labels, the blank included.
+            characters: further ones that get a label, such as those of the test set.
+        """
+        from . import subwords  # late, since decoding and exports need no library
+
+        if isinstance(texts, str):
+            raise TypeError("`texts` must be a list of sentences, such as `corpus.train.texts`.")
+        model = subwords.learn_bpe(list(texts), size, characters)
+        return cls(subwords.Tokenizer(model).pieces, sentencepiece=model)
+
+    @classmethod
+    def from_sentencepiece(cls, path: str | os.PathLike[str]) -> "Vocabulary":
+        """Reads a SentencePiece model, such as icefall's bpe.model or NeMo's tokenizer.model.
+
+        The labels are the model's ids. Its first piece, usually ``<blk>`` or ``<unk>``, serves as
+        the blank; if that piece is text, all ids move up by one. A text that needs ``<unk>`` or
+        byte pieces is refused. A model that has only capitals reads any case, and writes lower
+        case, as corpora have it.
+        """
+        from . import subwords
+
+        model = subwords.read(path)
+        return cls(subwords.Tokenizer(model).pieces, sentencepiece=model)
+
+    def to_json(self) -> list[str] | dict[str, Any]:
+        """Returns the vocabulary as files store it, in lists, dictionaries and strings."""
+        if not self.sentencepiece:
+            return list(self.pieces)
+        model = base64.b64encode(self.sentencepiece).decode()
+        return {"pieces": list(self.pieces), "sentencepiece": model}
+
+    @classmethod
+    def from_json(cls, stored: list[str] | dict[str, Any]) -> "Vocabulary":
+        """Returns the vocabulary whose `to_json` gave `stored`."""
+        if not isinstance(stored, dict):
+            return cls(tuple(stored))
+        if "characters" in stored:  # as the files of users' modules had it until release 0.12.0
+            return cls(stored["characters"])
+        return cls(stored["pieces"], sentencepiece=base64.b64decode(stored["sentencepiece"]))
 
     def __len__(self) -> int:
         """Number of labels, the blank included."""
-        return len(self.characters) + 1
+        return len(self.pieces) + 1
+
+    @functools.cached_property
+    def characters(self) -> tuple[str, ...]:
+        """The pieces that are single characters, sorted."""
+        return tuple(sorted({piece for piece in self.pieces if len(piece) == 1}))
+
+    @functools.cached_property
+    def has_subwords(self) -> bool:
+        """Whether any label is not a single character."""
+        return bool(self.sentencepiece) or len(self.characters) < len(self.pieces)
 
     @functools.cached_property
     def _known(self) -> frozenset[str]:
@@ -181,16 +263,39 @@ class Vocabulary:
 
     @functools.cached_property
     def _labels(self) -> dict[str, int]:
-        """The label of each character."""
-        return {character: label for label, character in enumerate(self.characters, start=1)}
+        """The label of each piece."""
+        return {piece: label for label, piece in enumerate(self.pieces, start=1)}
+
+    @functools.cached_property
+    def _longest_piece(self) -> re.Pattern[str]:
+        """Matches the longest piece at a position, or else any character."""
+        longest_first = sorted(self.pieces, key=len, reverse=True)
+        return re.compile("|".join([*map(re.escape, longest_first), "."]), re.DOTALL)
+
+    @functools.cached_property
+    def _tokenizer(self) -> "Tokenizer":
+        from . import subwords
+
+        return subwords.Tokenizer(self.sentencepiece)
+
+    def _split(self, text: str) -> np.ndarray:
+        """Returns a text's int32 labels; what has none becomes the blank or an empty piece."""
+        if self.sentencepiece:
+            return self._tokenizer.encode(text)
+        pieces = self._longest_piece.findall(text) if self.has_subwords else text
+        return np.array([self._labels.get(piece, BLANK_ID) for piece in pieces], np.int32)
 
     def unknown(self, text: str) -> str:
-        """The characters of ``text`` that have no label, sorted and distinct."""
-        known = self._known
-        return "" if known.issuperset(text) else "".join(sorted(set(text) - known))
+        """The characters that keep ``text`` from being encoded, sorted and distinct."""
+        if self._known.issuperset(text):
+            return ""
+        # A longer piece may hold such a character, or a SentencePiece model may replace it.
+        if all(label != BLANK_ID and self.pieces[label - 1] for label in self._split(text)):
+            return ""
+        return "".join(sorted(set(text) - self._known))
 
     def encode(self, text: str) -> np.ndarray:
-        """Maps normalized text to ``[len(text)]`` int32 labels in ``1..len(self) - 1``.
+        """Maps normalized text to int32 labels in ``1..len(self) - 1``.
 
         Raises:
             ValueError: if a character has no label.
@@ -200,7 +305,12 @@ class Vocabulary:
                 f"`text` must consist of the vocabulary's characters {''.join(self.characters)!r}, "
                 f"got {unknown!r} in {text!r}; normalize the text, or build the vocabulary from it."
             )
-        return np.fromiter(map(self._labels.__getitem__, text), np.int32, len(text))
+        return self._split(text)
+
+    def count_labels(self, texts: Iterable[str]) -> np.ndarray:
+        """Returns the number of labels of each text, without checking its characters."""
+        sequences = map(self._split, texts) if self.has_subwords else texts
+        return np.fromiter(map(len, sequences), np.int64)
 
     def decode(self, labels: Iterable[int]) -> str:
         """Maps labels to text, dropping blanks (also used as padding).
@@ -208,28 +318,45 @@ class Vocabulary:
         Raises:
             ValueError: if a label lies outside ``0..len(self) - 1``.
         """
+        text = "".join(self._look_up(labels))
+        # The piece that begins the first word has a space too.
+        return " ".join(text.split()) if self.has_subwords else text
+
+    def _look_up(self, labels: Iterable[int]) -> list[str]:
+        """Returns the text of each label, which is empty for the blank."""
         labels = [int(label) for label in labels]
         if outside := [label for label in labels if not 0 <= label < len(self)]:
             raise ValueError(f"`labels` must lie in 0..{len(self) - 1}, got {outside}.")
-        return "".join(self.characters[label - 1] for label in labels if label != BLANK_ID)
+        return ["" if label == BLANK_ID else self.pieces[label - 1] for label in labels]
 
     def spell(
         self, labels: Iterable[int], seconds: Iterable[float]
     ) -> tuple[str, list[tuple[str, float]]]:
-        """The text of labels with single spaces, and each character with its time."""
-        labels = list(labels)
+        """The text of labels with single spaces, and each character with the time of its label."""
+        pieces = self._look_up(labels)
         timed_characters = [
-            (self.decode([label]), float(time)) for label, time in zip(labels, seconds, strict=True)
+            (character, float(time))
+            for piece, time in zip(pieces, seconds, strict=True)
+            for character in piece
         ]
-        return " ".join(self.decode(labels).split()), timed_characters
+        return " ".join("".join(pieces).split()), timed_characters
+
+    def spread(self, labels: Iterable[int], log_probs: Iterable[float]) -> list[float]:
+        """Shares each label's log probability among its letters, for the characters of `spell`."""
+        shares = []
+        for piece, log_prob in zip(self._look_up(labels), log_probs, strict=True):
+            num_letters = len("".join(piece.split()))
+            shares += [
+                0.0 if character.isspace() else log_prob / num_letters for character in piece
+            ]
+        return shares
 
 
 @dataclasses.dataclass(frozen=True)
 class Pieces(Vocabulary):
-    """The vocabulary of a pretrained recognizer: subword tokens (pieces), as they are written.
+    """The vocabulary of a pretrained recognizer, whose own tokenizer splits texts as written.
 
     Attributes:
-        characters: the text of each label after the blank; a space begins a word.
         tokenize: gives the labels of a text; None in the file of a language model.
     """
 
@@ -242,14 +369,9 @@ class Pieces(Vocabulary):
         """Always empty, since `encode` omits whatever has no label."""
         return ""
 
-    def encode(self, text: str) -> np.ndarray:
-        """The int32 labels of a text."""
+    def _split(self, text: str) -> np.ndarray:
         assert self.tokenize is not None
         return self.tokenize(text)
-
-    def decode(self, labels: Iterable[int]) -> str:
-        """The text of labels, with single spaces."""
-        return " ".join(super().decode(labels).split())
 
 
 def resolve_blank_id(blank_id: int, vocabulary_size: int) -> int:

@@ -1,7 +1,7 @@
 """Paths and headers of packed language models; without JAX, for a quick start.
 
 A packed model is a single safetensors file of weights, whose header holds its metadata as strings.
-`Pieces` is a vocabulary of subwords, and a policy says how each layer is quantized.
+`Pieces` is a pretrained recognizer's vocabulary, and a policy says how each layer is quantized.
 """
 
 import json
@@ -17,7 +17,7 @@ from .language_model import LanguageModelConfig
 
 PACKED = "language_model.safetensors"  # file name in a run folder
 FORMAT = "gossamer-language-model-2"
-PIECES_FORMAT = "gossamer-language-model-3"  # the same, but its labels are pieces of words
+PIECES_FORMAT = "gossamer-language-model-3"  # the same, but of a pretrained recognizer's labels
 FORMATS = ("gossamer-language-model-1", PIECES_FORMAT, FORMAT)  # supported for loading
 REMEDY = "train a model with `gossamer train language-model`"  # for the missing-file error
 
@@ -41,6 +41,6 @@ def read_header(header: Mapping[str, str]) -> Header:
     vocabulary_class = Pieces if header["format"] == PIECES_FORMAT else Vocabulary
     return Header(
         cattrs.structure(json.loads(header["config"]), LanguageModelConfig),
-        vocabulary_class(tuple(json.loads(header["vocabulary"]))),
+        vocabulary_class.from_json(json.loads(header["vocabulary"])),
         json.loads(header.get("quantize", "null")),
     )

@@ -20,6 +20,9 @@ from .run import DataConfig
 from .stored_config import upgrade_config
 
 _KEY = "recognizer"
+_CONVERTER = cattrs.Converter()
+_CONVERTER.register_unstructure_hook(Vocabulary, Vocabulary.to_json)
+_CONVERTER.register_structure_hook(Vocabulary, lambda stored, _: Vocabulary.from_json(stored))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -34,7 +37,7 @@ class Description:
 
 def add_description(header: Mapping[str, str], description: Description) -> dict[str, str]:
     """Returns the header of a file of weights with the description of its recognizer."""
-    fields = cattrs.unstructure(description)
+    fields = _CONVERTER.unstructure(description)
     # Release 0.12.0 checks no format here, and would ignore the features. It fails without "data".
     fields |= {"format": FORMAT, "config": {"data": fields.pop("data")}}
     # Where a header has "contents", the checksum covers no other entry of it.
@@ -68,4 +71,4 @@ def read_description(path: str | os.PathLike[str]) -> Description | None:
         config = fields["config"] if "format" in fields else {"data": fields["data"]}  # of 0.12.0
         # Fill in the data options that the file's release applied without storing them.
         data = upgrade_config(config)["data"]
-        return cattrs.structure(fields | {"data": data}, Description)
+        return _CONVERTER.structure(fields | {"data": data}, Description)

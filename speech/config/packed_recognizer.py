@@ -54,7 +54,7 @@ def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
         stored = stored | {"quantize": None}
     return (
         cattrs.structure(stored, SpeechConfig),
-        Vocabulary(tuple(json.loads(header["vocabulary"]))),
+        Vocabulary.from_json(json.loads(header["vocabulary"])),
     )
 
 

@@ -109,8 +109,8 @@ def encode(
     """The alternatives of a batch as arrays.
 
     Args:
-        rows: at most `number` texts per row; those empty or longer than `length` are dropped.
-        vocabulary: maps characters to labels.
+        rows: at most `number` texts per row; those of no or over `length` labels are dropped.
+        vocabulary: maps text to labels.
         number: alternatives per row.
         length: padded label length.
 
@@ -119,7 +119,7 @@ def encode(
     """
     padded = []
     for texts in rows:
-        usable = [vocabulary.encode(text) for text in texts if 0 < len(text) <= length]
+        usable = [labels for labels in map(vocabulary.encode, texts) if 0 < len(labels) <= length]
         padded.append(pad_rows(usable, (number, length), np.int32))
     labels, paddings = zip(*padded, strict=True)
     return np.stack(labels), np.stack(paddings)

@@ -26,7 +26,7 @@ def open_data(
     *,
     sample_rate: int = 8000,
     language: str | None = None,
-    vocabulary: Vocabulary | Iterable[str] | None = None,
+    vocabulary: Vocabulary | int | Iterable[str] | None = None,
     on_error: Literal["raise", "skip"] = "raise",
     columns: tuple[str, str] = ("speech", "text"),
     source_rate: int | None = None,
@@ -49,8 +49,9 @@ def open_data(
         language: language code of all texts; by default a manifest's column ``language``, or else
             "en", which keeps the letters a to z and spells numbers below 100. Others keep all
             letters. Any other numeral stays as written.
-        vocabulary: the labels of a trained model, or the characters to accept, as a string or a
-            list, which are labeled in sorted order; by default all characters of the texts.
+        vocabulary: by default all characters of the texts. A number, such as 500, learns that
+            many BPE labels from the training texts. It may also be a `Vocabulary`, as of a trained
+            model, or the characters to accept, as a string or a list, labeled in sorted order.
         on_error: whether an unusable recording or text is an error, or is skipped with a warning.
             Examples are a truncated recording, and a text that nobody could speak in its time.
         columns: for data sources, the keys of an example's samples and of its text.
@@ -67,6 +68,20 @@ def open_data(
         >>> corpus.dev[0].text, len(corpus.vocabulary)
         ('all circuits are busy now', 29)
     """
+    if isinstance(vocabulary, int):
+        spelled = open_data(
+            source,
+            sample_rate=sample_rate,
+            language=language,
+            on_error=on_error,
+            columns=columns,
+            source_rate=source_rate,
+        )
+        # The other splits add only their characters, so that their texts can be encoded too.
+        subwords = Vocabulary.learn_bpe(
+            spelled.train.texts, vocabulary, characters=spelled.vocabulary.characters
+        )
+        return dataclasses.replace(spelled, vocabulary=subwords)
     if not isinstance(vocabulary, Vocabulary | None):
         vocabulary = _make_vocabulary(vocabulary)
     if isinstance(source, DataConfig):
@@ -112,8 +127,8 @@ def _make_vocabulary(characters: Iterable[str]) -> Vocabulary:
     others = [item for item in listed if not isinstance(item, str) or len(item) != 1]
     if others or not listed:
         raise ValueError(
-            "`vocabulary` must be that of a model or a corpus, or single characters without the "
-            f"blank, got {others or listed!r:.80}."
+            "`vocabulary` must be a number of BPE labels, a `speech.Vocabulary`, or single "
+            f"characters without the blank, got {others or listed!r:.80}."
         )
     return Vocabulary.of(listed)
 

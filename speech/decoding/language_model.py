@@ -38,12 +38,12 @@ class TrainedLanguageModel(NamedTuple):
 def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
     """Packs a language model into one file, atomically, in half precision or quantized."""
     header = {
-        # `Pieces` are the subword labels of a pretrained recognizer; others are characters.
+        # `Pieces` are the labels of a pretrained recognizer.
         "format": PIECES_FORMAT if isinstance(trained.vocabulary, Pieces) else FORMAT,
         "config": json.dumps(cattrs.unstructure(trained.config)),
         # The policy's name ("custom" if it has none), and below the quantizer of each tensor.
         "quantize": json.dumps(policy_description.name_policy(trained.model)),
-        "vocabulary": json.dumps(trained.vocabulary.characters, ensure_ascii=False),
+        "vocabulary": json.dumps(trained.vocabulary.to_json(), ensure_ascii=False),
         **policy_description.make_header(trained.model, trained.params),
     }
     packing.write(path, trained.params, header)

@@ -75,5 +75,6 @@ def make_result(
     their confidences.
     """
     transcripts = list(map(transcriber.transcript, hypotheses))
-    words = join_words(transcripts[0].labels, transcriber.manifest["frame_seconds"], log_probs)
+    shares = transcriber.vocabulary.spread(hypotheses[0].labels, log_probs)  # by character
+    words = join_words(transcripts[0].labels, transcriber.manifest["frame_seconds"], shares)
     return Result(transcripts, words)

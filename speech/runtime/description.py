@@ -28,7 +28,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
         "encoder_layers": model.encoder_layers,
         "lookahead": model.lookahead,
         "joiner_size": model.joiner_size,
-        "vocabulary": list(vocabulary.characters),
+        "vocabulary": vocabulary.to_json(),
         "weights": {},  # of the language models, by name
         "length_reward": 0.0,
     }

@@ -197,7 +197,7 @@ def check(config: SpeechConfig, data: Corpus) -> None:
 
 def digest(data: Corpus, trunk_name: str | None = None) -> data_digest.Digests:
     """Digests of a run's data: texts and lengths in order, labels, and the frozen encoder."""
-    parts: dict[str, Any] = {"vocabulary": data.vocabulary.characters}
+    parts: dict[str, Any] = {"vocabulary": data.vocabulary.pieces}
     if trunk_name is not None:
         parts["trunk"] = [trunk.find(trunk_name).digest]
     for name, split in {"training": data.train, "dev": data.dev, "test": data.test}.items():

@@ -84,12 +84,20 @@ def test_labels_outside_are_refused(labels):
         ((), "must not be empty"),
         (("b", "a"), "sorted"),
         (("a", "a"), "sorted"),
-        (("ab",), "single"),
+        (("", "a"), "each must be a text"),
     ],
 )
 def test_malformed_vocabularies_are_refused(characters, message):
     with pytest.raises(ValueError, match=message):
         text.Vocabulary(characters)
+
+
+def test_listed_pieces_split_a_text_from_the_left_into_the_longest():
+    vocabulary = text.Vocabulary((" ", "a", "ab", "abc", "c"))
+    np.testing.assert_array_equal(vocabulary.encode("abcab ac"), [4, 3, 1, 2, 5])
+    assert vocabulary.decode([4, 3, 1, 2, 5]) == "abcab ac"
+    assert vocabulary.unknown("ba") == "b"
+    assert text.Vocabulary.from_json(vocabulary.to_json()) == vocabulary
 
 
 def test_invisible_characters_separate_only_if_they_are_spaces():

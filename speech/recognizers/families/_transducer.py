@@ -188,7 +188,7 @@ def make_search(options: SearchOptions) -> Search:
 def _read_ngrams(
     transcriber: Transcriber, options: SearchOptions, bias: "Bias | None" = None
 ) -> dict[str, "Spelling"]:
-    """Reads the language models that are n-grams of words, as models of characters.
+    """Reads the language models that are n-grams of words, as models of its labels.
 
     They are named "external" and "source". The hotwords of `bias` are mixed into the former.
     """
@@ -242,7 +242,7 @@ def _build_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" 
     `bias` holds the hotwords for all audio, and each recording may add its own. One search has one
     set of hotwords, so the engine groups a batch by hotwords, and has an inner engine for each set.
     """
-    label_texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
+    label_texts = ("", *transcriber.vocabulary.pieces)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
     def engine_for_bias(recording_bias: "Bias | None") -> Engine:

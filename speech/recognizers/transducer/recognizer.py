@@ -70,7 +70,7 @@ def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
     header = {
         "format": FORMAT,
         "config": json.dumps(config),
-        "vocabulary": json.dumps(recognizer.vocabulary.characters, ensure_ascii=False),
+        "vocabulary": json.dumps(recognizer.vocabulary.to_json(), ensure_ascii=False),
         **policy_description.make_header(recognizer.model, recognizer.params),
     }
     # A frozen encoder (`trunk`) is not stored; its digest lets `load` verify it.

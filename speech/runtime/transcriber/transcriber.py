@@ -119,7 +119,7 @@ class Transcriber:
         one label at a time are wrapped in the interface that the searches step.
         """
         self.manifest, self.front_end, self.networks = manifest, front_end, dict(networks)
-        self.vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
+        self.vocabulary = Vocabulary.from_json(manifest["vocabulary"])
         self._bias: TextBias | None = None
         self._encoder, self._joiner = networks["encoder"], networks["joiner"]
         self._predictor = StepNetwork(networks["predictor"])
@@ -282,7 +282,7 @@ class Transcriber:
         frame_seconds = self.manifest["frame_seconds"]
         encoded, frame_times = self._encode_in_chunks(blocks)
         predicted = forced.predict(self._predictor, labels)  # before each label, and after the last
-        if len(labels) > _MAX_CHARACTERS_PER_SECOND * frame_seconds * len(encoded):
+        if len(text) > _MAX_CHARACTERS_PER_SECOND * frame_seconds * len(encoded):
             return None
         # The frame at which the likeliest alignment emits each label.
         frames = forced.align(self._joiner, encoded, predicted, labels)
@@ -290,8 +290,9 @@ class Transcriber:
             return None
         log_probs = self._score_labels(encoded[frames], predicted[:-1], labels)
         label_times = np.take(frame_times, frames).tolist()
-        timed_characters = list(zip(text, label_times, strict=True))
-        return join_words(timed_characters, frame_seconds, log_probs)
+        _, timed_characters = self.vocabulary.spell(labels, label_times)
+        shares = self.vocabulary.spread(labels, log_probs)
+        return join_words(timed_characters, frame_seconds, shares)
 
     def _encode_in_chunks(self, blocks: Iterable[np.ndarray]) -> tuple[np.ndarray, list[float]]:
         """Encodes a recording of any length, given as blocks of samples, cut at its pauses.

@@ -63,7 +63,7 @@ def test_a_vocabulary_may_be_a_list_of_characters():
     source = {"train": [example("b a")]}
     corpus = speech.open_data(source, source_rate=8000, vocabulary=["c", "b", "a", " "])
     assert corpus.vocabulary.characters == (" ", "a", "b", "c")
-    for wrong in (["<blank>", "a"], [], 29):
+    for wrong in (["<blank>", "a"], [], 2.9):
         with pytest.raises(ValueError, match=r"`vocabulary` must be .* single characters"):
             speech.open_data(source, source_rate=8000, vocabulary=wrong)
 
