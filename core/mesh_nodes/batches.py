@@ -60,7 +60,7 @@ def divide(examples: Arrays, batch_axis: int, nodes: Nodes) -> dict[Path, Distri
             f"the size of dimension {batch_axis} of `batch` must be a multiple of the "
             f"{nodes.number} nodes, got shape {examples[largest].shape} at {paths.show(largest)}. "
             "Drop or pad an incomplete final batch, or set `batch_axis` if the examples lie along "
-            "another dimension."
+            f"another dimension. For `speech.batches`, pass `row_multiple={nodes.number}`."
         )
     return held
 

@@ -26,6 +26,7 @@ from multiprocessing import resource_tracker
 from typing import Any
 
 import jax
+import numpy as np
 
 from ..guards import extras, interruption, resources
 from ..guards.resources import count_cores
@@ -211,8 +212,13 @@ def _chain_and_close(first: list[Any], stream: Any) -> Iterator[Any]:
     """Yields the `first` batches, releasing each, and then `stream`, which it closes at the end."""
     with contextlib.closing(stream):
         while first:
-            yield first.pop(0)
-        yield from stream
+            yield _copy_arrays(first.pop(0))
+        yield from map(_copy_arrays, stream)
+
+
+def _copy_arrays(batch: Any) -> Any:
+    """Copies a batch out of shared memory, where each array that a script keeps holds two files."""
+    return jax.tree.map(lambda x: np.array(x) if isinstance(x, np.ndarray) else x, batch)
 
 
 def _max_processes(batch_bytes: int, copy_bytes: float) -> int:

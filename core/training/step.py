@@ -43,7 +43,8 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
 
     Args:
         loss: ``loss(params, batch, key) -> (scalar, details)``; details are a pytree of arrays.
-        num_parts: number of equal parts of the rows, >= 1; each has a random key of its own.
+        num_parts: number of equal parts of the rows, >= 1; each has a random key of its own. A
+            batch that it does not divide gets the next larger number that does, or single rows.
 
     Returns:
         ``gradient(params, batch, key) -> ((loss, details), gradients)``, like
@@ -62,34 +63,48 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
     if num_parts == 1:
         return gradient
 
-    def split_into_microbatches(rows: jax.Array) -> jax.Array:
-        """Reshapes ``[batch, ...]`` to ``[num_parts, batch / num_parts, ...]``."""
-        if len(rows) % num_parts:
-            raise ValueError(
-                f"`num_parts` must divide the per-replica batch size, got {num_parts} for "
-                f"{len(rows)} rows. Change the number of microbatches (`num_parts`) or the batch "
-                "size."
-            )
-        return rows.reshape(num_parts, len(rows) // num_parts, *rows.shape[1:])
-
     def accumulate(params, batch, key):
         """Returns ``((loss, details), gradients)``, averaged over the batch's microbatches."""
+        count = _count_parts(batch, num_parts)
+
+        def split(rows):
+            return rows.reshape(count, len(rows) // count, *rows.shape[1:])
 
         def add(total, part):
             return jax.tree.map(jnp.add, total, gradient(params, *part)), None
 
-        parts = (jax.tree.map(split_into_microbatches, batch), jax.random.split(key, num_parts))
+        def average(total, like):
+            mean = total / count
+            return mean if total.dtype == like.dtype else mean.astype(like.dtype)
+
+        parts = (jax.tree.map(split, batch), jax.random.split(key, count))
         shapes = jax.eval_shape(gradient, params, *jax.tree.map(lambda x: x[0], parts))
         zeros = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, _sum_dtype(leaf)), shapes)
         # Unlike `jax.lax.scan`, it lets the zeros become per-device sums under `shard_map`.
         total, _ = varying.scan(add, zeros, parts)
         return jax.tree.map(average, total, shapes)
 
-    def average(total, like):
-        mean = total / num_parts
-        return mean if total.dtype == like.dtype else mean.astype(like.dtype)
-
     return accumulate
+
+
+def _count_parts(batch: Any, num_parts: int) -> int:
+    """Returns the number of microbatches of a batch: at least `num_parts`, if it has the rows.
+
+    Batches of long sequences have fewer rows, so no number divides them all. Smaller microbatches
+    give the same gradient in less memory: for 4 parts, 10 rows get 5, and 2 rows get 2.
+    """
+    if num_parts == 1:  # The batch is not split, so its arrays need no rows.
+        return 1
+    lengths = sorted({len(rows) for rows in jax.tree.leaves(batch)})
+    if all(length % num_parts == 0 for length in lengths):
+        return num_parts
+    if len(lengths) > 1:
+        raise ValueError(
+            f"`num_parts` must divide the rows of each array of a batch, got {num_parts} for "
+            f"{lengths} rows. Give each array one row for each example."
+        )
+    (num_rows,) = lengths
+    return next((count for count in range(num_parts, num_rows) if num_rows % count == 0), num_rows)
 
 
 def _sum_dtype(x: jax.ShapeDtypeStruct) -> jnp.dtype:
@@ -180,8 +195,8 @@ def train_step(
             requests delayed parameters.
         axis_name: the name of the replica axis, a tuple of a mesh's axes as for `parallelize`, or
             None for a single replica.
-        num_parts: the number of microbatches per replica for gradient accumulation. See
-            `gradient_in_parts`.
+        num_parts: the number of microbatches per replica for gradient accumulation. A batch that it
+            does not divide gets the next larger number that does, or single rows.
         diagnostics: a function ``diagnostics(state, batch, key, gradients) -> {name: scalar}`` that
             computes extra metrics; see `landscape.diagnose` for an example. It receives the state
             before the update, the batch and key passed to `loss`, and the gradients.
@@ -364,7 +379,7 @@ def _weighted(
     The plain mean over microbatches and replicas is then the weighted mean. If two replicas have
     30 and 10 tokens, their losses are scaled by 1.5 and 0.5, so that all tokens count equally.
     """
-    mean_weight = trees.widen(weight(batch)) / num_parts
+    mean_weight = trees.widen(weight(batch)) / _count_parts(batch, num_parts)
     mean_weight = mean_weight if axis_name is None else jax.lax.pmean(mean_weight, axis_name)
 
     def weighted(params: Any, microbatch: Any, key: jax.Array) -> tuple[jax.Array, Any]:

@@ -34,6 +34,8 @@ with extras.needed("speech"):
 
 _SPLITS = "train", "dev", "test"
 _DEFAULT_PADDING = 0.3  # s per second of speech, which takes four to eight shapes
+# A script may reshape a batch into 2, 4 or 8 microbatches or replicas, which no loader can see.
+_OWN_PARTS = 8
 
 
 def batches(
@@ -44,6 +46,7 @@ def batches(
     num_devices: int | None = None,
     sharding: jax.NamedSharding | None = None,
     batch_seconds: float | None = None,
+    row_multiple: int | None = None,
     max_padding: float | None = None,
     num_buckets: int | None = None,
     max_seconds: float = math.inf,
@@ -62,22 +65,27 @@ def batches(
     costs a compilation, and comes within the first steps. An epoch has every recording, and repeats
     a few to fill one batch; no row is empty, so a loss needs no weights.
 
-    The batches do not depend on the number of readers, devices or hosts. To resume a run, store the
-    iterator's `get_state()` in the checkpoint, and pass it to `set_state`, which rejects the state
-    of other arguments or recordings.
+    A batch of unusually long recordings has fewer of them, to save memory, and repeats them until
+    the devices and 2, 4 or 8 microbatches divide it, if they divide `batch_size`.
+
+    Which recordings a batch has does not depend on the number of readers, devices or hosts. To
+    resume a run, store the iterator's `get_state()` in the checkpoint, and pass it to `set_state`,
+    which rejects the state of other arguments or recordings.
 
     Args:
         corpus: the result of `open_data`.
         split: the split to read.
         batch_size: recordings in a batch, over all devices; fewer in a bucket of long ones.
         num_devices: size of a leading device axis, for `pmap` or `shard_map`; by default there is
-            no such axis. It counts the devices of all hosts, and must divide `batch_size`. A
-            smaller batch that it does not divide repeats its rows.
+            no such axis. It counts the devices of all hosts, and must divide `batch_size`.
         sharding: of the first axis. Batches are then global JAX arrays, of which each process
             reads only its devices' rows. `fit` sets it for a step of `parallelize`.
         batch_seconds: most padded audio in a batch; its rows are halved until they fit. By
             default, only buckets of over three times the median duration have fewer rows. With
             `math.inf`, every batch has `batch_size` rows.
+        row_multiple: a smaller batch repeats its rows up to a multiple of this divisor of
+            `batch_size`, and of `num_devices` or the shards. By default it suits the devices that
+            exist and, without `batch_seconds`, eight microbatches. 1 needs the least memory.
         max_padding: seconds of padding per second of speech; the fewest shapes that reach it are
             used. The default is 0.3, unless `num_buckets` is given. For a long run pass 0.15,
             which takes about twice the shapes. A split of a few batches may not reach it.
@@ -121,6 +129,10 @@ def batches(
     if num_devices is not None and (num_devices < 1 or batch_size % num_devices):
         raise ValueError(
             f"`num_devices` must divide `batch_size`, got {num_devices} and {batch_size}."
+        )
+    if row_multiple is not None and (row_multiple < 1 or batch_size % row_multiple):
+        raise ValueError(
+            f"`row_multiple` must divide `batch_size`, got {row_multiple} and {batch_size}."
         )
     Share.of(sharding).select_rows(batch_size)  # raises unless the shards divide it
     if batch_seconds is not None and not batch_seconds > 0:
@@ -184,8 +196,15 @@ def batches(
         "speed": [*map(float, speed)],
     }
     num_readers = count_readers(num_readers)
+    read_rows = RowReader(concurrent=num_readers > 0)
+    # Only a smaller batch needs the devices counted, which starts JAX's backend.
+    if row_multiple is None and any(shape.rows < batch_size for shape in shapes):
+        is_divided = num_devices is not None or sharding is not None  # by the loader itself
+        devices = 1 if is_divided else jax.device_count()
+        parts = _OWN_PARTS if batch_seconds is None else 1  # A stated bound comes first.
+        row_multiple = math.gcd(batch_size, math.lcm(devices, parts))
     return _Batches(
-        loader.ShareReader(plan, load, num_devices, RowReader(concurrent=num_readers > 0)),
+        loader.ShareReader(plan, load, num_devices, read_rows, row_multiple or 1),
         num_readers,
         older_epoch=is_kept.sum() / batch_size,  # batches per epoch in release 0.11.0
         num_devices=num_devices,

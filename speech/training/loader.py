@@ -173,17 +173,18 @@ class ShareReader:
     load: Callable[..., Batch]
     num_devices: int | None
     read_rows: RowReader
+    row_multiple: int = 1  # of the rows of every batch, over all processes
 
     def __call__(self, number: int, share: Share) -> Batch:
         """Loads this process's rows of the batch `number`, without a device axis.
 
-        The plan does not depend on the devices, so they may not divide a small batch of long
-        recordings. Its rows then repeat: 2 rows on 4 devices become the rows 0, 1, 0, 1.
+        The plan depends neither on the devices nor on `row_multiple`, so they may not divide a
+        small batch of long recordings. Its rows then repeat: 2 rows on 4 devices become 0, 1, 0, 1.
         """
         planned = self.plan[number]
         num_items = len(planned.items)
-        num_shards = self.num_devices or share.num_shards
-        padded_size = math.ceil(num_items / num_shards) * num_shards
+        multiple = math.lcm(self.row_multiple, self.num_devices or share.num_shards)
+        padded_size = math.ceil(num_items / multiple) * multiple
         local_rows = share.select_rows(padded_size) % num_items
         items = tuple(planned.items[row] for row in local_rows.tolist())
         local_batch = planned._replace(items=items)

@@ -30,14 +30,20 @@ def test_threads_go_on_if_the_work_cannot_be_copied_or_batches_are_huge(held, si
 
 # It has no guard of its top level, as users' scripts have none.
 SCRIPT = """
+import mmap
 import numpy as np
 from gossamer.core.training import readers
 print("began")
 readers._PATIENCE, readers._NOTABLE_SHARE, readers._MOST_THREADS = 0, 0, 1
 {make}
 plain, quick = make(0), make(2)
-for _ in range(7):
-    np.testing.assert_equal(next(quick), next(plain))
+kept = [next(quick) for _ in range(7)]
+np.testing.assert_equal(kept, [next(plain) for _ in range(7)])
+for batch in kept:  # An array in shared memory would hold open files.
+    for array in batch.values():
+        while isinstance(array, np.ndarray) and array.base is not None:
+            array = array.base
+        assert not isinstance(array, mmap.mmap)
 print(quick.num_processes, quick.get_state())
 """
 IMAGES = """

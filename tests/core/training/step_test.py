@@ -33,7 +33,7 @@ def problem():
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("num_parts", [2, 3, 12])
+@pytest.mark.parametrize("num_parts", [2, 3, 5, 12, 16])
 def test_parts_have_the_gradient_of_the_whole(problem, key, num_parts):
     params, batch = problem
     whole, expected = jax.value_and_grad(loss, has_aux=True)(params, batch, key)
@@ -80,8 +80,21 @@ def test_learners_accumulate(problem, key, engine):
 def test_bad_numbers_of_parts_are_refused(problem, key):
     with pytest.raises(ValueError, match="`num_parts` must be at least 1, got 0"):
         gradient_in_parts(loss, 0)
-    with pytest.raises(ValueError, match=r"`num_parts` must divide .* got 5 for 12 rows"):
-        gradient_in_parts(loss, 5)(*problem, key)
+    params, batch = problem
+    with pytest.raises(ValueError, match=r"`num_parts` must divide .* got 4 for \[6, 12\] rows"):
+        gradient_in_parts(loss, 4)(params, batch | {"class_weights": jnp.ones(6)}, key)
+
+
+@pytest.mark.parametrize(("num_rows", "expected"), [(12, 3), (10, 2), (7, 1), (2, 1)])
+def test_no_part_has_more_rows_than_asked_for(num_rows, expected, key):
+    sizes = set()
+
+    def watched(params, batch, key):
+        sizes.add(len(batch))
+        return params * batch.mean(), {}
+
+    jax.eval_shape(gradient_in_parts(watched, 4), 1.0, np.ones(num_rows, np.float32), key)
+    assert sizes == {expected}
 
 
 def quadratic(params, batch, key):
@@ -321,7 +334,7 @@ def mean_of_valid(params, batch, key):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("num_parts", [1, 2])
+@pytest.mark.parametrize("num_parts", [1, 2, 3, 8])
 def test_learners_and_parts_count_by_their_weight(num_parts):
     batch = {"valid": np.zeros((4, 4), "f4"), "x": np.ones((4, 4), "f4")}
     batch["valid"][0], batch["valid"][1, 0], batch["x"][1] = 1, 1, 6  # five rows, of the mean 2

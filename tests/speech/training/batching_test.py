@@ -10,6 +10,7 @@ import time
 import grain
 import jax
 import numpy as np
+import optax
 import pytest
 import soxr
 
@@ -80,7 +81,7 @@ def test_a_run_resumes_with_the_same_rows_on_other_devices_and_readers():
     corpus = make_corpus([*np.random.default_rng(0).uniform(1, 5, 100), 55])
     options = {"batch_size": 8, "speed": (0.9, 1.1)}
     sharding = jax.NamedSharding(gossamer.make_mesh((4,), ("data",)), jax.P("data"))
-    whole = speech.batches(corpus, num_readers=0, **options)
+    whole = speech.batches(corpus, num_readers=0, row_multiple=1, **options)
     next(whole)
     sharded = speech.batches(corpus, sharding=sharding, num_readers=3, **options)
     sharded.set_state(json.loads(json.dumps(whole.get_state())))
@@ -173,15 +174,61 @@ def test_conversations_are_padded_little(options, most_computed, most_shapes, sp
     assert len({x.shape for x in paddings}) <= most_shapes
 
 
-@pytest.mark.parametrize("num_devices", [None, 4])
-def test_one_long_recording_comes_at_once_and_costs_only_its_own_batch(num_devices):
+@pytest.mark.parametrize(
+    ("options", "num_rows"),
+    [
+        ({}, 8),
+        ({"num_devices": 4}, 8),
+        ({"row_multiple": 1}, 1),
+        ({"row_multiple": 1, "num_devices": 4}, 4),
+        ({"row_multiple": 16}, 16),
+    ],
+)
+def test_one_long_recording_comes_at_once_and_costs_only_its_own_batch(options, num_rows):
     corpus = make_corpus([*np.random.default_rng(0).uniform(1, 5, 500), 55])
-    epoch = list(speech.batches(corpus, batch_size=32, num_devices=num_devices, num_epochs=1))
+    epoch = list(speech.batches(corpus, batch_size=32, num_epochs=1, **options))
     shapes = [batch["waveform"].shape for batch in epoch]
     assert set(shapes[: len(set(shapes))]) == set(shapes)
     (long,) = [batch for batch in epoch if batch["waveform"].shape[-1] > 500]
-    assert long["index"].ravel().tolist() == [500] * (num_devices or 1)
+    assert long["index"].ravel().tolist() == [500] * num_rows
     assert {batch["index"].size for batch in epoch if batch is not long} == {32}
+
+
+@pytest.mark.parametrize(
+    ("batch_size", "num_existing", "options", "parts"),
+    [
+        (16, 1, {}, 8),
+        (12, 1, {}, 4),
+        (48, 6, {}, 24),
+        (32, 16, {}, 16),
+        (32, 4, {"batch_seconds": 60}, 4),
+    ],
+)
+def test_a_script_may_divide_every_batch(batch_size, num_existing, options, parts, monkeypatch):
+    monkeypatch.setattr(jax, "device_count", lambda: num_existing)
+    corpus = make_corpus([*np.random.default_rng(0).uniform(1, 3, 200), 12, 13, 30])
+    stream = speech.batches(corpus, batch_size=batch_size, num_epochs=1, **options)
+    sizes = {len(batch["index"]) for batch in stream}
+    assert min(sizes) == parts
+    assert all(size % parts == 0 and size <= batch_size for size in sizes)
+
+
+@pytest.mark.parametrize(("num_replicas", "num_parts"), [(1, 4), (4, 4), (2, 3)])
+def test_every_batch_trains_with_microbatches_and_replicas(num_replicas, num_parts):
+    def loss(weight, batch, key):
+        return (weight * batch["waveform"]).mean(), {}
+
+    corpus, optimizer = make_corpus([1.0] * 100 + [30.0] * 2), optax.sgd(0.1)
+    step = gossamer.train_step(loss, optimizer, axis_name="learner", num_parts=num_parts)
+    step = jax.vmap(step, axis_name="learner")
+    state = gossamer.init_state(
+        np.ones(()), optimizer, jax.random.key(0), num_learners=num_replicas
+    )
+    stream = speech.batches(corpus, batch_size=48, num_devices=num_replicas, num_epochs=1)
+    by_size = {batch["index"].size: batch for batch in stream}
+    assert by_size.keys() == {8, 48}
+    for batch in by_size.values():
+        assert jax.eval_shape(step, state, batch)[0].params.shape == (num_replicas,)
 
 
 def test_one_long_text_widens_only_its_own_batch():
@@ -189,7 +236,8 @@ def test_one_long_text_widens_only_its_own_batch():
     texts = ["a" * int(14 * length) for length in seconds]
 
     def list_lattices(texts):
-        stream = speech.batches(make_corpus(seconds, texts), batch_size=16, num_epochs=1)
+        corpus = make_corpus(seconds, texts)
+        stream = speech.batches(corpus, batch_size=16, row_multiple=1, num_epochs=1)
         return sorted(map(count_lattice, stream))
 
     usual, widened = list_lattices(texts), list_lattices(["a" * 1200, *texts[1:]])
@@ -219,6 +267,7 @@ def test_a_script_may_reshape_batches_of_ordinary_recordings_by_their_size(num_b
     ("options", "message"),
     [
         ({"num_devices": 3}, "`num_devices` must divide `batch_size`"),
+        ({"row_multiple": 3}, "`row_multiple` must divide `batch_size`"),
         ({"split": "dev"}, "name some in the column `split`"),
         ({"split": "validation"}, "`split` must be one of"),
         ({"batch_seconds": 0}, "`batch_seconds` must be positive"),
