@@ -29,6 +29,7 @@ import numpy as np
 from .. import processes
 from ..replicas import shards
 from ..runs import buckets, checkpoint_folder, host_values, manifest
+from ..runs import checkpoint as fit_checkpoint
 from . import older_states, paths, replica_axes, shared_state, state_parts
 from .paths import Arrays, Path
 from .state import OFFSETS, is_in_state, is_per_node, plain_name
@@ -47,7 +48,8 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
     All processes must call this function.
 
     For a checkpoint of `Checkpointer`, it also verifies the checksums, and gives each process its
-    own host values, such as its data position.
+    own host values, such as its data position. It also reads a step of `fit`, such as
+    "run/checkpoints/1000", into the whole state that `fit` was given.
 
     Args:
         checkpoint: an Orbax checkpoint directory that all processes can read, or the saved pytree
@@ -88,6 +90,8 @@ def from_checkpoint(checkpoint: Any, template: Any) -> Any:
         raise ValueError(
             f"`checkpoint` is damaged: in {folder}, {error}. Restore an earlier step."
         ) from None
+    if fit_checkpoint.is_checkpoint(folder):
+        return fit_checkpoint.load(folder, template)
     return restore(open_checkpoint(checkpoint), template, folder if has_manifest else None)
 
 

@@ -17,6 +17,7 @@ that is not published yet, and the "manifest" is a file with the checksums of th
 import contextlib
 import sys
 import zlib
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +45,7 @@ def save(
     metadata: Any = None,
     *,
     keep: int = 2,
+    protected: Collection[int] = (),
     continued_step: int | None = None,
     keeps_later: bool = True,
 ) -> None:
@@ -60,6 +62,7 @@ def save(
         state: pytree of arrays; typed random keys are allowed.
         metadata: any JSON-serializable value.
         keep: number of newest checkpoints that stay, >= 1.
+        protected: steps of older checkpoints that stay too.
         continued_step: the step that the run has resumed from or saved last, by default `step`.
             All checkpoints after it are renamed, and so never removed.
         keeps_later: if False, checkpoints after `step` are removed instead, as in a folder that
@@ -89,7 +92,12 @@ def save(
                 entry["crc32"] = _checksum(host_leaves[name])
             content = {"metadata": metadata, "leaves": entries}
             store = Store(
-                folder, _LAYOUT, keep=keep, continued_step=continued_step, keeps_later=keeps_later
+                folder,
+                _LAYOUT,
+                keep=keep,
+                protected=protected,
+                continued_step=continued_step,
+                keeps_later=keeps_later,
             )
             _write(store, step, host_leaves, content)
     except Exception:
@@ -139,7 +147,9 @@ def _write(store: Store, step: int, leaves: dict[str, np.ndarray], content: Any)
     store.wait()
 
 
-def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
+def restore(
+    folder: str | Path, template: Any, *, step: int | None = None
+) -> tuple[int, Any, Any] | None:
     """Loads the newest checkpoint that is intact and has not diverged.
 
     Args:
@@ -148,13 +158,15 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
             `jax.ShapeDtypeStruct`; arrays that are committed to devices give their sharding.  A
             state of another number of replicas gets the mean of the stored ones in each, and
             float32 takes what was stored in half precision.
+        step: the saved step to load instead, whatever its values are.
 
     Returns:
         (step, state, metadata), or None where there is no checkpoint.  Damaged checkpoints, and
         those whose weights have become NaN, are skipped with a warning.
 
     Raises:
-        ValueError: if all checkpoints are damaged, or the stored tree is not the template's.
+        ValueError: if all checkpoints are damaged, `step` is damaged or not saved, or the stored
+            tree is not the template's.
 
     Example:
         >>> from gossamer.core.runs.checkpoint import restore, save
@@ -162,13 +174,25 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         >>> restore("checkpoints", {"weight": jnp.zeros(2)})
         (3, {'weight': Array([1., 1.], dtype=float32)}, {'note': 'three steps'})
     """
-    found = Store(folder, _LAYOUT).restore(_read, initial=_flatten(template))
+    found = Store(folder, _LAYOUT).restore(_read, initial=_flatten(template), chosen_step=step)
     if found is None:
         return None
     step, (leaves, content) = found
-    path = Path(folder, str(step))
-    _select_own_values(leaves, content["leaves"], path)
-    return step, _unflatten(template, leaves, content["leaves"], path), content["metadata"]
+    state = _unflatten(template, leaves, content["leaves"], Path(folder, str(step)))
+    return step, state, content["metadata"]
+
+
+def is_checkpoint(path: Location) -> bool:
+    """Returns whether a path is the folder of one step that `save` has written."""
+    if not isinstance(path, Path) or not path.is_dir():  # `save` does not write into buckets.
+        return False
+    return _find_owner(path, {entry.name for entry in path.iterdir()}) is not None
+
+
+def load(path: Path, template: Any) -> Any:
+    """Returns the state in the folder of one step; `template` is as for `restore`."""
+    leaves, content = _read(path)
+    return _unflatten(template, leaves, content["leaves"], path)
 
 
 def _select_own_values(leaves: dict[str, np.ndarray], entries: dict[str, Any], path: Path) -> None:
@@ -298,6 +322,9 @@ def _unflatten(template, leaves, entries, path):
     first. `leaves` has the stored arrays by name, and `entries` their descriptions in the record.
     `path` is the checkpoint's folder, for messages.
     """
+    if any(leaf is ... for leaf in jax.tree.leaves(template)):
+        raise ValueError(f"`template` must be the whole state that `fit` has saved in {path}.")
+    _select_own_values(leaves, entries, path)
     # Old checkpoints may have error-feedback residuals of arrays that the template leaves out.
     template = error_feedback.as_stored(template, leaves)
     # `expected` and `stored` map each name to a shape and a dtype. Each conversion below updates
@@ -336,7 +363,7 @@ def _unflatten(template, leaves, entries, path):
             "or choose another run folder."
         )
     restored = [
-        _to_device(leaves[name], leaf, entries[name]["random_key"])
+        to_device(leaves[name], leaf, entries[name]["random_key"])
         for name, leaf in _flatten(template).items()
     ]
     return jax.tree.unflatten(jax.tree.structure(template), restored)
@@ -444,7 +471,7 @@ def _to_host(leaf: Any) -> np.ndarray:
     return processes.gather(leaf if _prng_impl_name(leaf) is None else jax.random.key_data(leaf))
 
 
-def _to_device(value: np.ndarray, like: Any, key_kind: str | None) -> jax.Array:
+def to_device(value: np.ndarray, like: Any, key_kind: str | None = None) -> jax.Array:
     """Puts a stored array on the devices of the template's leaf `like`; rewraps random keys."""
     array = jnp.asarray(value)
     if key_kind is not None:

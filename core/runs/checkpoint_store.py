@@ -22,7 +22,7 @@ import itertools
 import os
 import secrets
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from .. import processes
@@ -44,6 +44,7 @@ class Store:
         folder: a folder or bucket. Its writer should hold `folder_lock.hold`, there or above it.
         layout: what the caller's checkpoints look like.
         keep: the number of newest checkpoints to keep.
+        protected: steps that stay, however old they are.
         is_collective: whether all processes make every call, and write their own shards in the
             background. Otherwise, each call is this process's alone.
         write_seconds: the time after which a collective write fails.
@@ -59,6 +60,7 @@ class Store:
         layout: Layout,
         *,
         keep: int = 2,
+        protected: Collection[int] = (),
         is_collective: bool = False,
         write_seconds: float = 600.0,
         continued_step: int | None = None,
@@ -66,7 +68,7 @@ class Store:
     ):
         """Stores the options; in a collective store, all processes must call it together."""
         self._continued_step, self._keeps_later = continued_step, keeps_later
-        self._folder = CheckpointFolder(folder, layout)
+        self._folder, self._protected = CheckpointFolder(folder, layout), protected
         self._keep, self._is_collective, self._write_seconds = keep, is_collective, write_seconds
         token = secrets.randbits(31)
         # It names this store's drafts and exchanges. The maximum gives all processes the same one.
@@ -155,6 +157,10 @@ class Store:
             )
         self._continued_step = -1  # a new run
         return None
+
+    def continue_from(self, step: int) -> None:
+        """Notes a step that was restored by other means; the next save sets later ones aside."""
+        self._continued_step = step
 
     def start_saving(
         self,
@@ -447,7 +453,7 @@ class Store:
         # An old checkpoint stays if it is the last in which some array was still finite, or less
         # affected. `finite_array` then names that array, and is otherwise None.
         for step, finite_array in retention.find_old(manifests, self._keep):
-            if checkpoints[step].owner is not Owner.GOSSAMER:
+            if checkpoints[step].owner is not Owner.GOSSAMER or step in self._protected:
                 continue
             if finite_array is None:
                 with housekeeping(f"remove {self._locate(step)}"):  # only logs an error

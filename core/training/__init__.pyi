@@ -3,6 +3,7 @@ from . import landscape as landscape
 from . import numbered_batches as numbered_batches
 from . import runner as runner
 from . import weight_noise as weight_noise
+from .checkpoint_average import average_checkpoints as average_checkpoints
 from .checkpointer import Checkpointer as Checkpointer
 from .elastic import run_elastic as run_elastic
 from .loop import fit as fit

@@ -19,7 +19,7 @@ from .. import processes
 from ..files import locks
 from ..guards.texts import show
 from ..mesh_nodes import loop_checkpoints, replica_axes, shared_state, state_parts
-from ..runs import checkpoint_folder, folder_lock, shared_folder
+from ..runs import checkpoint, checkpoint_folder, folder_lock, shared_folder
 from ..runs.checkpoint_store import Store
 from ..runs.failed_saves import FailedSaves
 from ..runs.watchdog import Watchdog
@@ -152,7 +152,8 @@ class Checkpointer:
         """Loads the newest good checkpoint; a state of `across_nodes` fits any number of nodes.
 
         It goes back to an earlier checkpoint if the newest is damaged or has diverged. The next
-        save renames the later ones to "<step>-skipped-<n>"; they are never deleted.
+        save renames the later ones to "<step>-skipped-<n>"; they are never deleted. In the run
+        folder of `fit`, it loads those checkpoints, unless it has saved its own there.
 
         Args:
             template: the state of a new run, such as ``(params, optimizer.init(params))``. An entry
@@ -178,7 +179,9 @@ class Checkpointer:
             shared_state.select(template)  # raises now, rather than at the first checkpoint
         with self._saving:
             self._collect_write()
-            found = loop_checkpoints.restore(self._store, template, step)
+            found = self._restore_of_fit(template, step) or loop_checkpoints.restore(
+                self._store, template, step
+            )
             if self._schedule is None:
                 self._write_error = self._store.find_write_error()
             # With a checkpoint, the program may only want to read; `step` raises otherwise.
@@ -269,6 +272,24 @@ class Checkpointer:
                 self._watchdog.pause()
             else:
                 self._watchdog.reset()
+
+    def _restore_of_fit(
+        self, template: Any, step: int | None
+    ) -> tuple[int, loop_checkpoints.Restored] | None:
+        """Loads a checkpoint of `fit`; None if the folder has none, or has some of our own."""
+        if checkpoint_folder.is_in_bucket(self._folder):  # which `fit` cannot write to
+            return None
+        # The store lists every checkpoint of orbax, and so those of `fit` too.
+        if set(self._store.list_steps()) - set(checkpoint.steps(self._folder)):
+            return None
+        for folder in self._folder, os.path.join(self._folder, "checkpoints"):
+            if not os.path.isdir(folder) or not checkpoint.steps(folder):
+                continue
+            if found := checkpoint.restore(folder, template, step=step):
+                restored_step, state, _ = found
+                self._store.continue_from(restored_step)
+                return restored_step, loop_checkpoints.Restored(state, [])
+        return None
 
     def _require_block(self, method: str) -> None:
         if self._store is None:

@@ -44,6 +44,7 @@ from .step import train_step as train_step
 # What grain, PyTorch, `concurrent.futures` and `ReadAhead` raise when a worker process has died.
 _WORKER_ERRORS = RuntimeError, ChildProcessError
 _VALIDATIONS = itertools.count()  # gives each validation the same new number in all processes
+BEST_STEPS = "best_steps"  # in the metadata of "best": the steps kept there, from the best one on
 
 
 def _as_it_is(batch: Any) -> Any:
@@ -70,6 +71,7 @@ def fit[State](
     totals: Callable[[], Mapping[str, float]] = dict,
     max_skipped: int = 10,
     keep: int = 2,
+    keep_best: int = 1,
     show_progress: bool = True,
     check_start: bool = True,
     patience: float = 1800.0,
@@ -101,7 +103,7 @@ def fit[State](
         validate: gives metrics of a state, for instance the error rate of the averaged model.
         validate_every: steps between validations; the default is only after the last step.
         best_metric: metric of `validate` whose best state is kept in the subfolder "best", to be
-            read by ``checkpoint.restore(run_folder / "best", state)``.
+            read by ``average_checkpoints(run_folder, state, best=1)``.
         best_mode: whether the smallest ("min") or largest ("max") is best; the first of equals.
         schedule: learning rate by step, for display and log only; skipped steps do not advance
             the schedule of an optimizer, so that it then lags behind this one.
@@ -111,6 +113,8 @@ def fit[State](
         totals: returns extra metrics for a log line, which are not averaged over its steps.
         max_skipped: number of steps skipped in a row at which training stops, >= 1.
         keep: number of newest checkpoints to keep; after divergence, the last finite one stays too.
+            `average_checkpoints` averages them, or loads one by its step.
+        keep_best: number of best states to keep, by `best_metric`.
         show_progress: whether to show progress on standard error.
         check_start: whether a finished folder refuses another `state`, `schedule` or first batch
             than it began with, instead of returning its old result.
@@ -135,7 +139,9 @@ def fit[State](
         ...             checkpoint_every=50, log_every=10)
     """
     _check_positive(num_steps=num_steps, checkpoint_every=checkpoint_every, log_every=log_every)
-    _check_positive(max_skipped=max_skipped, keep=keep)
+    _check_positive(max_skipped=max_skipped, keep=keep, keep_best=keep_best)
+    if keep_best > 1 and best_metric is None:
+        raise ValueError("`keep_best` needs `best_metric`, which tells the best states.")
     if best_metric is not None and validate is None:
         raise ValueError("`best_metric` needs `validate`, which measures it.")
     if best_mode not in ("min", "max"):
@@ -207,7 +213,7 @@ def fit[State](
             save_finished_steps(is_read=True)
 
     def run_validation(validate: Callable[[State], dict[str, float]]) -> None:
-        """Validates the state, logs the metrics, and saves the state in "best" if it is better.
+        """Validates the state, logs the metrics, and saves it in "best" if it belongs there.
 
         If `validate` fails in any process, all save a checkpoint if they can, so that no training
         step is lost, and then raise.
@@ -237,15 +243,22 @@ def fit[State](
         folder_lock.check_together(folder)
         log.write(number, {f"validation/{name}": x for name, x in measured.items()})
         display.report_validation(number, measured)
-        if best_metric is None or not _improves(memory, measured, best_metric, best_mode):
+        if best_metric is None:
+            return
+        ranking = _rank(memory, measured, best_metric, best_mode)[:keep_best]
+        kept = [step for step, _ in ranking]
+        if number not in kept:
             return
 
         def save_best() -> None:
+            metadata = measured | {BEST_STEPS: kept} if keep_best > 1 else measured
             # Before a crash, the run may have stored a later step as its best, which must go.
-            checkpoint.save(folder / "best", number, state, measured, keep=1, keeps_later=False)
+            checkpoint.save(
+                folder / "best", number, state, metadata, keep=1, protected=kept, keeps_later=False
+            )
 
         if try_saving(save_best):
-            memory.best = measured[best_metric]
+            memory.ranking = ranking
 
     def save_finished_steps(is_read: bool = False) -> None:
         """Checks the unlogged steps for divergence, records the data position, and saves.
@@ -352,7 +365,8 @@ class _Memory:
     step: int = 0
     skipped: int = 0  # Steps skipped in a row.
     last_loss: float | None = None  # The last finite loss.
-    best: float | None = None  # The best validation.
+    # The steps and values of the best validations, from the best one on.
+    ranking: list[tuple[int, float]] = dataclasses.field(default_factory=list)
     window: list[dict[str, float | None]] = dataclasses.field(default_factory=list)
     data: Any = None  # Position of the data iterator.
     origin: Any = None  # The first position of the data iterator.
@@ -430,7 +444,11 @@ def _resume[State](
         # The first step may donate its argument; the caller's arrays must survive that.
         return jax.tree.map(jnp.copy, state), _Memory()
     _, state, metadata = restored
+    older_best = metadata.pop("best", None)  # Up to release 0.12.0, a run knew only this value.
     memory = _Memory(**metadata)
+    if older_best is not None:
+        earlier = [step for step in checkpoint.steps(folder / "best") if step <= memory.step]
+        memory.ranking = [(max(earlier, default=0), older_best)]
     if fingerprint is not None:
         if memory.step >= num_steps:
             _check_finished_run(folder, state, batches, num_steps, memory, fingerprint)
@@ -536,19 +554,22 @@ def _watch(memory, steps, max_skipped, schedule, folder) -> None:
             )
 
 
-def _improves(memory: _Memory, measured: dict[str, float], name: str, mode: str) -> bool:
-    """Whether the metric `name` is finite and beats the best so far; `mode` is "min" or "max"."""
+def _rank(
+    memory: _Memory, measured: dict[str, float], name: str, mode: str
+) -> list[tuple[int, float]]:
+    """Returns ``memory.ranking`` with this step's metric `name`, if that is finite.
+
+    `mode` is "min" or "max". Of equal values, the earlier one is better.
+    """
     if name not in measured:
         raise ValueError(
             f"`best_metric` must be one of the metrics of `validate`, got {name!r}; choose from "
             f"{sorted(measured)}."
         )
-    value = measured[name]
-    if not np.isfinite(value):
-        return False
-    if memory.best is None:
-        return True
-    return value < memory.best if mode == "min" else value > memory.best
+    values = dict(memory.ranking)
+    if np.isfinite(measured[name]):
+        values[memory.step] = measured[name]
+    return sorted(values.items(), key=lambda pair: pair[1], reverse=mode == "max")
 
 
 def _has_step_finished(values: dict[str, Any]) -> bool:

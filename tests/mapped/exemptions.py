@@ -44,7 +44,7 @@ REASONS = {
         core.asynchrony.stragglers core.training.Checkpointer core.training.fit
         core.training.numbered_batches core.training.run_elastic core.training.runner
         core.training.staged distill join physics.curie_temperature physics.spins.hysteresis
-        physics.spins.scan quantize_pretrained
+        physics.spins.scan quantize_pretrained core.training.average_checkpoints
     """,
     "Host only: they read or write files, texts or pictures.": """
         core.download core.find_file core.read_text

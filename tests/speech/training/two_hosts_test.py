@@ -46,7 +46,7 @@ def loss(variables, batch, key):
 first = next(speech.batches(corpus, batch_size=2, num_readers=0))
 variables = jax.jit(model.init)(jax.random.key(0), *jax.jit(extract)(first), first["labels"])
 """
-END = "train_on_hosts(loss, variables)\nprint(len(reads))"
+END = "train_and_average('run', loss, variables, steps, jax.device_count())\nprint(len(reads))"
 TIMEOUT = 600  # s
 RESUMED_STEPS = 100
 
@@ -67,7 +67,7 @@ def manifest(tmp_path):
 @contextlib.contextmanager
 def launch(folder, manifest, steps, address, num_processes):
     """Starts processes with two devices in all, and kills them when the block ends."""
-    section = GUIDE.read_text("utf-8").partition("### Several hosts")[2].partition("\n#")[0]
+    section = GUIDE.read_text("utf-8").partition("### Long runs")[2].partition("\n#")[0]
     script = BEGINNING + re.search(r"(?s)```python\n(.*?)```", section)[1] + END
     command = [sys.executable, "-c", script, manifest, str(steps)]
     folder.mkdir(exist_ok=True)
