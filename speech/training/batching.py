@@ -152,7 +152,7 @@ def batches(
     if not is_kept.any():
         remedy = "raise `max_seconds`" if len(utterances) else "name some in the column `split`"
         raise ValueError(f"the split {split} of {corpus.name} has no recording to read; {remedy}.")
-    text_lengths = np.array([len(text) for text in utterances.texts])
+    text_lengths = corpus.vocabulary.count_labels(utterances.texts)
     # An empty recording shapes no bucket; the loader reports it by name.
     is_kept_and_nonempty = is_kept & (utterances.seconds > 0)
     shapes = bucket_fitting.fit_buckets(

@@ -97,7 +97,7 @@ def batches(
 
     Args:
         utterances: a split of a corpus.
-        vocabulary: maps characters to labels. With None, batches have no labels, and hold only the
+        vocabulary: maps text to labels. With None, batches have no labels, and hold only the
             utterances that have `targets` and fit the last bucket.
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows (over all learners), ascending.
@@ -280,8 +280,9 @@ def prepare(
         usable = _indices_with_targets(utterances, targets or (), shapes[-1])
         num_labels = [0] * len(usable)
     else:
-        usable = _usable_indices(utterances, vocabulary, shapes[-1], on_error)
-        num_labels = [len(utterances.texts[i]) for i in usable]
+        counts = vocabulary.count_labels(utterances.texts)
+        usable = _usable_indices(utterances, vocabulary, counts, shapes[-1], on_error)
+        num_labels = counts[usable]
     seconds = [utterances.seconds[i] for i in usable]
     lengths = Lengths(np.array(seconds, np.float64), np.array(num_labels, np.int64))
     plan = batch_plan.BatchPlan(
@@ -335,7 +336,7 @@ def evaluation_batches(
 
     Args:
         utterances: a split of a corpus; all must fit the last bucket.
-        vocabulary: maps characters to labels.
+        vocabulary: maps text to labels.
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows, ascending.
         labels_per_second: bounds the number of labels of a bucket.
@@ -380,7 +381,11 @@ def _indices_with_targets(
 
 
 def _usable_indices(
-    utterances: Utterances, vocabulary: Vocabulary, largest: Bucket, on_error: str
+    utterances: Utterances,
+    vocabulary: Vocabulary,
+    num_labels: np.ndarray,
+    largest: Bucket,
+    on_error: str,
 ) -> list[int]:
     """The indices of the utterances that fit the vocabulary and the largest bucket.
 
@@ -393,10 +398,10 @@ def _usable_indices(
             problem = f"has letters that the recognizer lacks: {unknown!r}"
         elif seconds > largest.seconds:
             problem = f"lasts {seconds:.2f} s, over {largest.seconds:g} s of the last bucket"
-        elif len(text) > largest.labels:
+        elif num_labels[index] > largest.labels:
             problem = (
-                f"has {len(text)} letters in {seconds:.2f} s, over {largest.labels} of the last "
-                "bucket"
+                f"has {num_labels[index]} labels in {seconds:.2f} s, over {largest.labels} of the "
+                "last bucket"
             )
         elif not text or seconds <= 0:
             problem = "has no text or no samples"

@@ -279,3 +279,21 @@ def test_a_script_may_reshape_batches_of_ordinary_recordings_by_their_size(num_b
 def test_bad_options_name_the_remedy(corpus, options, message):
     with pytest.raises(ValueError, match=message):
         speech.batches(corpus, batch_size=4, **options)
+
+
+def test_batches_of_subwords_are_as_wide_as_their_labels():
+    corpus = speech.open_data("prompts", vocabulary=500)
+    texts, vocabulary = corpus.dev.texts, corpus.vocabulary
+    # More letters than the bucket has labels, but fewer pieces.
+    other = "please enter your password followed by the pound key " * 3 + "now"
+    alternatives = {utterance.name: [other] for utterance in corpus.dev}
+    options = {"batch_size": 8, "num_buckets": 1, "num_epochs": 1, "alternatives": alternatives}
+    width = max(len(vocabulary.encode(text)) for text in texts)
+    assert len(vocabulary.encode(other)) <= width < len(other)
+    seen = set()
+    for batch in speech.batches(corpus, "dev", **options):
+        assert batch["labels"].shape == (8, width)
+        assert [*map(vocabulary.decode, batch["labels"])] == [texts[i] for i in batch["index"]]
+        assert {vocabulary.decode(labels) for labels in batch["alternatives"][:, 0]} == {other}
+        seen.update(batch["index"].tolist())
+    assert len(seen) == len(texts)

@@ -230,7 +230,7 @@ def test_evaluation_sees_everything_once_in_order():
             Utterance("odd", "z", np.ones(500, np.float32), RATE),
             "the recognizer lacks: 'z'",
         ),
-        (Utterance("dense", "a" * 19, np.ones(500, np.float32), RATE), "has 19 letters in 0.50 s"),
+        (Utterance("dense", "a" * 19, np.ones(500, np.float32), RATE), "has 19 labels in 0.50 s"),
         (Utterance("mute", "", np.ones(500, np.float32), RATE), "no text or no samples"),
         (Utterance("void", "a", np.ones(0, np.float32), RATE), "no text or no samples"),
     ],
