@@ -55,7 +55,7 @@ REASONS = {
         physics.spins.write_spins speech.SpeechRecognizer speech.Transcription speech.load
         speech.scoring.paired_difference speech.scoring.score speech.telephone_prompts
         speech.Corpus speech.batches speech.load_trainable speech.open_data speech.save
-        speech.word_error_rate vision.classify vision.load vision.open_data
+        speech.Vocabulary speech.word_error_rate vision.classify vision.load vision.open_data
         speech.WordDecoder speech.align_frames vision.batches vision.evaluation_batches
         language.hub.bert.load language.mask_spans language.score_spans
     """,
