@@ -2,9 +2,9 @@
 
     python benchmarks/speech/large_corpus.py --rows 1000000
 
-The rows are overlapping segments of ten silent files. Their speakers alternate, so that the record
-of learned recordings has to list every segment. The first launch prepares the corpus, and the
-second finds it. Each is a process of its own, whose imports count.
+The rows are overlapping segments of ten files of noise. Their speakers alternate, so that the
+record of learned recordings has to list every segment. The first launch prepares the corpus, and
+the second finds it. Each is a process of its own, whose imports count.
 """
 
 import argparse
@@ -47,7 +47,9 @@ def main() -> None:
 def write_corpus(folder: Path, num_rows: int) -> Path:
     """Writes the recordings and their manifest, and returns the latter."""
     for number in range(FILES):
-        soundfile.write(folder / f"{number}.wav", np.zeros(FILE_SECONDS * RATE, np.int16), RATE)
+        # The cache would hold equal segments, as of silence, only once.
+        noise = np.random.default_rng(number).uniform(-0.1, 0.1, FILE_SECONDS * RATE)
+        soundfile.write(folder / f"{number}.wav", noise, RATE)
     manifest = folder / "segments.tsv"
     with manifest.open("w", encoding="utf-8") as file:
         file.write("audio\tname\tstart\tend\tspeaker\ttext\n")

@@ -107,16 +107,18 @@ class Window:
     """Gives random access, with non-decreasing start positions, to a recording that cannot seek.
 
     It decodes the recording once, and buffers the blocks from the latest start position on, so
-    reads may overlap. Its attributes mirror those of `soundfile.SoundFile`.
+    reads may overlap. Its attributes mirror those of `soundfile.SoundFile`. All blocks pass through
+    `tap`, if there is one.
     """
 
-    def __init__(self, file: "OpenRecording"):
+    def __init__(self, file: "OpenRecording", tap: "Tap | None" = None):
         self.samplerate: int = file.samplerate
         self.channels: int = file.channels
         self.frames: int = file.frames
         self.format: str = file.format
         self.subtype: str = file.subtype
-        self._blocks = read_blocks(file, 0, None)
+        blocks = read_blocks(file, 0, None)
+        self._blocks = blocks if tap is None else tap(file, blocks)
         self._kept: collections.deque[np.ndarray] = collections.deque()  # the buffered blocks
         self._start = self._end = 0  # The buffer holds the frames from `_start` to before `_end`.
         self._error: Exception | None = None  # raised once a read has used up the buffer
@@ -141,6 +143,17 @@ class Window:
         while self._end <= frame and self._decode():
             pass
         return self._end <= frame
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the decoder has stopped with an error."""
+        return self._error is not None
+
+    def drain(self) -> None:
+        """Decodes the rest of the recording, for the tap alone."""
+        while self._decode():
+            self._kept.clear()
+        self._start = self._end
 
     def close(self) -> None:
         """Ends the decoding."""
@@ -168,6 +181,8 @@ class Window:
 
 
 OpenRecording = soundfile.SoundFile | Joined | Window
+Tap = Callable[[OpenRecording, Iterator[np.ndarray]], Generator[np.ndarray]]
+"""Watches the blocks of a recording as they are decoded, and passes them on unchanged."""
 
 
 def read_blocks(

@@ -15,7 +15,7 @@ import numpy as np
 
 from ..guards import extras, user_warnings
 from . import lost_sound, reading
-from .blocks import MOST_FRAMES, AudioError, Joined, OpenRecording, Window
+from .blocks import MOST_FRAMES, AudioError, Joined, OpenRecording, Tap, Window
 from .containers import open_audio
 
 with extras.needed("speech"):
@@ -46,6 +46,7 @@ def read(
     whole: bool,
     checks_end: bool,
     allows_overshoot: bool = True,
+    tap: Tap | None = None,
 ) -> Iterator[tuple[int, np.ndarray | AudioError]]:
     """Yields each segment's index with its samples or its `AudioError`, in order of start time.
 
@@ -58,6 +59,8 @@ def read(
         checks_end: whether to reject a segment that reaches the end of a truncated file, or lies
             well beyond the end of an MP3 file; and to accept a rounded length of the full file.
         allows_overshoot: whether a segment may end up to half a second after the recording.
+        tap: is shown all blocks of the recording, which is then decoded once, from front to back.
+            It does not see the end if the decoder fails.
     """
     by_start = sorted(range(len(segments)), key=lambda index: segments[index].start or 0)
     pending = collections.deque(by_start)
@@ -70,7 +73,7 @@ def read(
             try:
                 with lost_sound.collect(losses):
                     file = stack.enter_context(open_audio(path, whole=whole))
-                    file = _allow_seeking(file, stack)
+                    file = _allow_seeking(file, stack, tap)
             except AudioError as error:
                 yield from ((index, error) for index in pending)
                 return
@@ -95,10 +98,18 @@ def read(
                             losses_to_check,
                         )
                 except AudioError as error:
+                    if tap and isinstance(file, Window) and file.has_failed:
+                        # A decoder that seeks may still read what lies beside the damage.
+                        tap = None
+                        pending.appendleft(index)
+                        break
                     result, has_rejected = error, True
                 yield index, result
                 if _needs_reopening(file, has_failed=isinstance(result, AudioError)):
                     break
+            if tap and isinstance(file, Window):
+                with lost_sound.collect([]):  # No segment lacks what is lost there.
+                    file.drain()
     # With `checks_end`, the error of a rejected segment takes the place of this warning.
     if losses and not (checks_end and has_rejected):
         user_warnings.warn(f"{losses[0]}.")
@@ -113,14 +124,18 @@ def _needs_reopening(file: OpenRecording, *, has_failed: bool) -> bool:
     return isinstance(file, soundfile.SoundFile) and (has_failed or file.format in _LOSSY_FORMATS)
 
 
-def _allow_seeking(file: OpenRecording, stack: contextlib.ExitStack) -> OpenRecording:
-    """Wraps a recording in a `Window` if it can only be read from its beginning."""
-    if isinstance(file, Joined):
+def _allow_seeking(
+    file: OpenRecording, stack: contextlib.ExitStack, tap: Tap | None
+) -> OpenRecording:
+    """Wraps a recording in a `Window` if it must be read from its beginning."""
+    if tap:
+        can_seek = False
+    elif isinstance(file, Joined):
         # `Joined.read_from` decodes a part from its start if it is resampled or of unknown length.
         can_seek = file.frames < MOST_FRAMES and len({x.samplerate for x in file.parts}) == 1
     else:
         can_seek = isinstance(file, soundfile.SoundFile) and file.seekable()
-    return file if can_seek else stack.enter_context(contextlib.closing(Window(file)))
+    return file if can_seek else stack.enter_context(contextlib.closing(Window(file, tap)))
 
 
 def _read_one(

@@ -57,7 +57,7 @@ def is_entry(folder: Path, kind: Kind) -> bool:
 def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[Entry]:
     """Returns the entries of a cache, the most recent first."""
     entries = []
-    for folder, kind in _find_entries(root, kinds):
+    for folder, kind in find_entries(root, kinds):
         if _is_cleared(folder, kind):  # Only the marker and a user's own files are left.
             continue
         name = folder.relative_to(root).as_posix()
@@ -73,7 +73,7 @@ def make_private(root: Path) -> None:
 
     `root` itself becomes private too, unless it holds other files or is meant to be shared.
     """
-    entries = {folder for folder, _ in _find_entries(root, cache_kinds.KINDS)}
+    entries = {folder for folder, _ in find_entries(root, cache_kinds.KINDS)}
     for folder in entries:
         permissions.close_to_others(folder)
     entry_globs = [glob for kind in cache_kinds.KINDS for glob in kind.places]
@@ -140,7 +140,8 @@ def keep_within(root: Path, bound: float, newest: Path) -> None:
                 total -= entry.size
 
 
-def _find_entries(root: Path, kinds: Iterable[Kind]) -> Iterator[tuple[Path, Kind]]:
+def find_entries(root: Path, kinds: Iterable[Kind]) -> Iterator[tuple[Path, Kind]]:
+    """Yields the folder and the kind of each entry, without reading what it holds."""
     for kind in kinds:
         for place in kind.places:
             yield from ((folder, kind) for folder in root.glob(place) if is_entry(folder, kind))

@@ -61,7 +61,9 @@ PREPARED = Kind(
     ("*", "texts/*"),
     # tensorflow-datasets writes VERSION or CONFIG/VERSION, and a draft beside VERSION.
     rf"([^/]+/)?(\d+\.\d+\.\d+/({_DATA_SET_FILES})|incomplete\.[^/]+/.+)|\.config/metadata\.json"
-    # These are added to prepared recordings.
-    rf"|\d+\.\d+\.\d+/(side-moments\.npy|(fingerprints|sample-hashes|(opened|rows)-{_DIGEST})\.json)",
+    # Decoded recordings, and what is derived from a manifest of them.
+    r"|clips-[0-9a-f]{16}/(samples\.array_record|index\.zip)"
+    r"|\d+\.\d+\.\d+/(side-moments\.npy|(fingerprints|sample-hashes)\.json"
+    rf"|(opened|rows)-{_DIGEST}\.json(\.gz)?)",
 )
 KINDS = MODELS, PROGRAMS, DIGESTS, GRAPHS, SOURCES, INDEXES, EXPORTS, FRAMES, PACKAGES, PREPARED

@@ -59,14 +59,25 @@ def is_busy(folder: Path) -> bool:
     """Returns whether a process is in `one_at_a_time` for a folder."""
     import filelock
 
-    if not os.path.isfile(folder / LOCK):
-        return False
+    # `Timeout` is an OSError too, and the only one that means that the lock is held.
+    return isinstance(_try_lock(folder), filelock.Timeout)
+
+
+def is_idle(folder: Path) -> bool:
+    """Returns whether surely no process is in `one_at_a_time`; False where locks do not work."""
+    return _try_lock(folder) is None
+
+
+def _try_lock(folder: Path) -> OSError | None:
+    """Takes and releases the lock of `one_at_a_time`; returns what prevents that, if anything."""
+    import filelock
+
     try:
+        (folder / LOCK).stat()  # Locking would create the file.
         with filelock.FileLock(folder / LOCK, blocking=False):
-            return False
+            return None
     except OSError as error:
-        # `Timeout` is an OSError too, and the only one that means that the lock is held.
-        return isinstance(error, filelock.Timeout)
+        return error
 
 
 @contextlib.contextmanager

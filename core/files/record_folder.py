@@ -12,6 +12,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -20,11 +21,12 @@ from typing import Any
 from rich.console import Console
 
 from ..guards import extras, paths
-from . import data_folder, permissions, tf_example
+from . import cache_entries, cache_kinds, data_folder, locks, permissions, tf_example
 
 VERSION = "1.0.0"
 SPLITS = ("train", "dev", "test")
 _INFO, _METADATA = "dataset_info.json", "metadata.json"
+_DRAFT_PREFIX = "incomplete."
 
 Record = dict[str, Any]
 Generate = Callable[[str, list[str]], Iterator[Record]]
@@ -40,17 +42,21 @@ class Records(Sequence[Record]):
         with extras.needed("datasets"):
             from array_record.python.array_record_data_source import ArrayRecordDataSource
 
-        self._source = ArrayRecordDataSource(files)
+        self._folder = files[0].parent
+        with _reporting_damage(self._folder):
+            self._source = ArrayRecordDataSource(files)
 
     def __len__(self) -> int:
         return len(self._source)
 
     def __getitem__(self, index: Any) -> Any:
         position = range(len(self))[index]  # raises the IndexError that ends a loop
-        return tf_example.parse(self._source[position])
+        with _reporting_damage(self._folder):  # Each record has a checksum.
+            return tf_example.parse(self._source[position])
 
     def __getitems__(self, indices: Sequence[int]) -> list[Record]:
-        return [tf_example.parse(message) for message in self._source.__getitems__(indices)]
+        with _reporting_damage(self._folder):
+            return [tf_example.parse(message) for message in self._source.__getitems__(indices)]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -61,15 +67,18 @@ class RecordFolder:
     shard_lengths: Mapping[str, Sequence[int]]  # for each split that has records
     skipped: Sequence[str]  # why rows were left out, one message each
 
+    def list_files(self, split: str) -> list[Path]:
+        """Returns the ArrayRecord files of a split; none if it is absent."""
+        name, count = self.path.parent.name, len(self.shard_lengths.get(split, ()))
+        return [self.path / _shard_name(name, split, index, count) for index in range(count)]
+
     def open(self, split: str) -> Sequence[Record]:
         """Returns the records of a split; none if it is absent."""
         lengths = self.shard_lengths.get(split)
         if not lengths:
             return []
-        name, count = self.path.parent.name, len(lengths)
-        files = [self.path / _shard_name(name, split, index, count) for index in range(count)]
+        records = Records(self.list_files(split))
         with _reporting_damage(self.path):
-            records = Records(files)
             if len(records) != sum(lengths):
                 raise ValueError(f"{split} has {len(records)} of its {sum(lengths)} records")
         return records
@@ -88,8 +97,7 @@ def store(
         data_dir: the folder of all prepared data sets.
         compress: whether to compress each record.
     """
-    root = Path(paths.plain_path(os.path.expanduser(data_dir))).absolute()
-    folder = root / paths.plain_name(name) / VERSION
+    folder = open_root(data_dir) / paths.plain_name(name) / VERSION
     if not folder.exists():
         with data_folder.preparing(folder.parent):
             if not folder.exists():  # the process that held the lock may have written it
@@ -109,12 +117,34 @@ def read(folder: Path) -> RecordFolder:
     return RecordFolder(folder, lengths, skipped)
 
 
-def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
-    """Runs `_write` in a temporary folder, and renames the complete result to `folder`."""
-    with tempfile.TemporaryDirectory(prefix="incomplete.", dir=folder.parent) as private:
-        # The draft is on the same file system, so one rename makes it appear complete.
+def open_root(data_dir: str | os.PathLike[str]) -> Path:
+    """Removes what killed preparations left in `data_dir`; returns a path for ArrayRecord to it."""
+    root = Path(paths.plain_path(os.path.expanduser(data_dir))).absolute()
+    for entry, _ in cache_entries.find_entries(root, [cache_kinds.PREPARED]):
+        # The drafts of tensorflow-datasets have the same prefix, but no such folder inside.
+        drafts = [inner.parent for inner in entry.glob(f"{_DRAFT_PREFIX}*/{VERSION}/")]
+        # A writer holds the lock for as long as its draft exists, so these have lost theirs.
+        if drafts and locks.is_idle(entry):
+            for abandoned in drafts:
+                shutil.rmtree(abandoned, ignore_errors=True)  # The disk may be read-only.
+    return root
+
+
+@contextlib.contextmanager
+def drafting(entry: Path) -> Iterator[Path]:
+    """Yields a temporary folder in an entry of the cache, which one rename can put in place.
+
+    Use it within `data_folder.preparing`, whose lock keeps `open_root` from removing the folder.
+    """
+    with tempfile.TemporaryDirectory(prefix=_DRAFT_PREFIX, dir=entry) as private:
         draft = Path(private, VERSION)
         draft.mkdir()
+        yield draft
+
+
+def _write_atomically(folder: Path, generate: Generate, compress: bool) -> None:
+    """Runs `_write` in a temporary folder, and renames the complete result to `folder`."""
+    with drafting(folder.parent) as draft:
         with data_folder.system_errors(folder):
             _write(draft, folder.parent.name, generate, compress)
         try:
@@ -134,7 +164,7 @@ def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
     splits, skipped = [], []
     for split in SPLITS:
         file = folder / _shard_name(name, split, index=0, count=1)
-        num_records = _write_shard(file, generate(split, skipped), f"Preparing {split}", compress)
+        num_records = write_shard(file, generate(split, skipped), f"Preparing {split}", compress)
         if num_records:
             splits.append({"name": split, "shardLengths": [num_records]})
         else:
@@ -151,7 +181,7 @@ def _write(folder: Path, name: str, generate: Generate, compress: bool) -> None:
     (folder / _METADATA).write_text(json.dumps({"skipped": skipped}), encoding="utf-8")
 
 
-def _write_shard(file: Path, records: Iterable[Record], description: str, compress: bool) -> int:
+def write_shard(file: Path, records: Iterable[Record], description: str, compress: bool) -> int:
     """Writes records to an ArrayRecord file, with a progress counter; returns their number."""
     with extras.needed("datasets"):
         from array_record.python import array_record_module  # pyright: ignore[reportAttributeAccessIssue]

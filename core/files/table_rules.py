@@ -146,6 +146,14 @@ class TableRules(enum.IntEnum):
         """Whether a segment may end slightly after its recording; otherwise its row is unusable."""
         return self >= TableRules.V0_13
 
+    @property
+    def decodes_in_order(self) -> bool:
+        """Whether a recording's segments are cut from one pass over it, which also hashes it.
+
+        Otherwise the decoder seeks each segment, which changes the samples of Opus slightly.
+        """
+        return self >= TableRules.V0_13
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

@@ -1,188 +1,170 @@
-"""Turns rows into records, and opens each recording only once.
+"""Decodes the clips of a manifest's rows that the cache lacks, and each recording only once.
 
-Records follow the manifest's order within each split, whereas a compressed file can only be read
-from front to back. So when the first row of a file is due, all its rows are read, and the others
-wait in a temporary file.
-
-A row is one utterance of a manifest: a recording's path, a time range and a text. A record is its
-decoded form: name, text and 16-bit samples. An outcome is a row's samples as bytes, or its error
-message as a string. A spool is the temporary file in which outcomes wait.
+A row is one utterance of a manifest; `_clips` explains clips, keys and shards.
 """
 
 import collections
+import dataclasses
 import functools
 import os
-import pathlib
-import tempfile
 from collections.abc import Iterator, Sequence
-from typing import IO, Any
+from pathlib import Path
 
 import numpy as np
 
 from ...core.audio import joined_files, segments
 from ...core.audio.reading import AudioError
-from ...core.files.record_folder import SPLITS
-from . import speech_rate
+from ...core.files import data_folder, record_folder
+from . import _clips, dependencies, fingerprints
 from ._rows import Reading, Row
 
-_FULL_SCALE = 32768  # of 16-bit samples
+# A killed preparation loses at most one shard, and a reader keeps a file open for each.
+_SHARD_BYTES = 2**32
 
 
-class Preparation:
-    """Decodes the audio of manifest rows into records to store; close it after use.
+def prepare(
+    root: Path, label: str, rows: Sequence[Row], reading: Reading
+) -> tuple[_clips.Found, np.ndarray]:
+    """Returns the clips of the rows, and the index of each row's clip among them.
+
+    What was decoded stays in the cache, even if a later row raises.
 
     Args:
+        root: folder of prepared data.
+        label: begins the name of the entry of the cache that gets new clips.
         rows: of all splits.
         reading: options for loading the audio.
-        data_dir: has the temporary files, which may be too large for the system's folder of those.
+
+    Raises:
+        AudioError: if a recording is unusable, unless `reading.on_error` is "skip".
     """
-
-    def __init__(self, rows: Sequence[Row], reading: Reading, data_dir: str | os.PathLike[str]):
-        self._rows, self._reading = rows, reading
-        # One for each split, so that held-out rows do not keep the training rows' space in use.
-        self._spools = {split: _Spool(os.path.expanduser(data_dir)) for split in SPLITS}
-
-    def generate(self, split: str, skipped: list[str]) -> Iterator[dict[str, Any]]:
-        """Yields the records of one split, in the manifest's order.
-
-        An unusable row raises `AudioError`, or with ``on_error="skip"`` appends its message to
-        `skipped`. That list is shared by all splits, and it is an error if it holds every row.
-        """
-        spool = self._spools[split]
-        for index, row in enumerate(self._rows):
-            if row.split != split:
-                continue
-            # Samples as bytes, or an error message. A row is spooled if its file was read before.
-            outcome = spool.take(index) if index in spool else self._read_file(index)
-            if isinstance(outcome, bytes):
-                name = row.name.encode(errors="backslashreplace")  # may be a file name
-                yield {"name": name, "text": row.text, "waveform": outcome}
-            elif self._reading.on_error == "raise":
-                raise AudioError(outcome)
-            else:
-                skipped.append(outcome)
-        if skipped and len(skipped) == len(self._rows):
-            raise AudioError(f"no recording is usable, first reason: {skipped[0]}")
-
-    def close(self) -> None:
-        """Removes the temporary files."""
-        for spool in self._spools.values():
-            spool.close()
-
-    @functools.cached_property
-    def _indices_by_path(self) -> dict[pathlib.Path, list[int]]:
-        indices = collections.defaultdict(list)
-        for index, row in enumerate(self._rows):
-            indices[row.path].append(index)
-        return indices
-
-    def _read_file(self, due: int) -> bytes | str:
-        """Decodes all rows that share a file with row `due`, and spools the others for later.
-
-        Returns the 16-bit samples of row `due`, or its error message.
-        """
-        indices = self._indices_by_path[self._rows[due].path]
-        rows = [self._rows[index] for index in indices]
-        due_outcome = ""
-        for position, outcome in _read_rows(rows, self._reading):
-            index = indices[position]  # in the whole manifest
-            if index == due:
-                due_outcome = outcome
-            else:
-                self._spools[rows[position].split].put(index, outcome)
-        return due_outcome
-
-
-class _Spool:
-    """A temporary file for the samples or error messages of rows that were decoded early."""
-
-    def __init__(self, folder: str):
-        self._folder = folder
-        self._file: IO[bytes] | None = None
-        self._places: dict[int, range | str] = {}  # by the index of a row: its bytes, or its error
-
-    def __contains__(self, index: int) -> bool:
-        return index in self._places
-
-    def put(self, index: int, outcome: bytes | str) -> None:
-        """Keeps a row's outcome for `take`: samples in the file, an error message in memory."""
-        if isinstance(outcome, str):
-            self._places[index] = outcome
-            return
-        if self._file is None:
-            self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
-        start = self._file.seek(0, os.SEEK_END)
-        self._file.write(outcome)
-        self._places[index] = range(start, start + len(outcome))
-
-    def take(self, index: int) -> bytes | str:
-        """Returns and forgets a row's samples or error message; deletes the file once empty."""
-        outcome = self._places.pop(index)
-        if isinstance(outcome, range):
-            assert self._file is not None
-            self._file.seek(outcome.start)
-            outcome = self._file.read(len(outcome))
-        if not self._places:  # as after each file of a sorted manifest
-            self.close()
-        return outcome
-
-    def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
-
-
-def decode(example: dict[str, Any]) -> tuple[str, str, np.ndarray]:
-    """Name, text and float32 waveform of a stored example."""
-    name, text = (
-        value.decode() if isinstance(value, bytes) else str(value)
-        for value in (example["name"], example["text"])
+    keys, first_rows, key_of_row = np.unique(
+        _make_keys(rows, reading), return_index=True, return_inverse=True
     )
-    samples = example["waveform"]
-    if isinstance(samples, bytes):  # tensorflow-datasets gives an array
-        samples = np.frombuffer(samples, np.int16)
-    return name, text, np.multiply(samples, 1 / _FULL_SCALE, dtype=np.float32)
+    found = _clips.find(root, keys)
+    if not len(_list_missing(found, reading)):
+        return found, key_of_row
+    entry = _clips.name_entry(root, label, Path(_resolve(rows[0].path.parent)))
+    with data_folder.preparing(entry):
+        # Look again each time, since other processes may be decoding the same recordings.
+        while len(missing := _list_missing(found := _clips.find(root, keys), reading)):
+            in_order = missing[np.argsort(first_rows[missing])]
+            wanted = ((keys[index].tobytes(), rows[first_rows[index]]) for index in in_order)
+            _ShardWriter(wanted, reading, found.shards).write(entry)
+    return found, key_of_row
 
 
-def _read_rows(rows: Sequence[Row], reading: Reading) -> Iterator[tuple[int, bytes | str]]:
-    """Decodes rows that all lie in the same audio file, in one pass over that file.
+def _make_keys(rows: Sequence[Row], reading: Reading) -> np.ndarray:
+    """Hashes what decides each row's samples: its file as it is now, its part, and the options."""
+    # Rows that are too short, or unusable, are left out only after decoding.
+    options = dataclasses.replace(reading, channel=None, min_seconds=0, on_error="raise")
+    resolve = functools.cache(_resolve)  # which takes a system call for each part of a path
 
-    Yields:
-        The index of each row in `rows`, with its 16-bit samples as bytes or its error message.
-    """
+    @functools.cache
+    def describe(path: Path) -> str:
+        state = dependencies.digest_states([os.path.join(resolve(path.parent), path.name)])
+        return f"{state} {option_text}"
+
+    option_text = _clips.hash_bytes(repr(dataclasses.astuple(options)).encode()).hex()
+    parts = (f"{describe(x.path)} {x.start} {x.end} {_choose_channel(x, reading)}" for x in rows)
+    return np.fromiter((_clips.hash_bytes(part.encode()) for part in parts), _clips.HASH)
+
+
+def _resolve(folder: Path) -> str:
+    try:
+        return os.path.realpath(folder)
+    except ValueError:  # It has a null byte; opening the recording reports that.
+        return os.fspath(folder)
+
+
+def _choose_channel(row: Row, reading: Reading) -> int | None:
+    return reading.channel if row.channel is None else row.channel
+
+
+def _list_missing(found: _clips.Found, reading: Reading) -> np.ndarray:
+    """Returns the indices of the keys to decode. A stored error only serves to skip its row."""
+    is_missing = found.shard_numbers < 0
+    if reading.on_error == "skip":
+        is_missing[list(found.errors)] = False
+    return np.flatnonzero(is_missing)
+
+
+class _ShardWriter:
+    """Decodes the `wanted` keys of rows file by file, until a shard is full or a row raises."""
+
+    def __init__(
+        self, wanted: Iterator[tuple[bytes, Row]], reading: Reading, known: Sequence[_clips.Shard]
+    ):
+        self._by_path: dict[Path, list[tuple[bytes, Row]]] = collections.defaultdict(list)
+        for key, row in wanted:
+            self._by_path[row.path].append((key, row))
+        self._reading = reading
+        self._draft = _clips.Draft(known)
+        self._decoded_bytes = 0
+        self._refusal: str | None = None
+
+    def write(self, entry: Path) -> None:
+        """Adds the shard to an entry of the cache, whose lock the caller holds."""
+        description = f"Decoding, {len(self._by_path):,} recordings left"
+        with record_folder.drafting(entry) as folder, data_folder.system_errors(entry):
+            # Compression would save 15% of the bytes, and make reading four times as slow.
+            file = folder / _clips.SAMPLES
+            record_folder.write_shard(file, self._generate(), description, compress=False)
+            self._draft.commit(folder, entry)
+        if self._refusal is not None:
+            raise AudioError(self._refusal)
+
+    def _generate(self) -> Iterator[record_folder.Record]:
+        for path, wanted in self._by_path.items():
+            yield from self._decode(path, wanted)
+            if self._refusal is not None or self._decoded_bytes >= _SHARD_BYTES:
+                break
+
+    def _decode(
+        self, path: Path, wanted: Sequence[tuple[bytes, Row]]
+    ) -> Iterator[record_folder.Record]:
+        """Yields the new records of one recording, and lists its keys in the draft."""
+        hasher = fingerprints.Hasher(path)
+        outcomes: dict[int, tuple[bytes, int] | str] = {}  # a digest and a length, or an error
+        for index, waveform in _read_rows([row for _, row in wanted], self._reading, hasher):
+            if isinstance(waveform, AudioError):
+                outcomes[index] = str(waveform)
+                continue
+            samples = fingerprints.round_samples(waveform).tobytes()
+            digest = _clips.hash_bytes(samples)
+            outcomes[index] = digest, len(waveform)
+            self._decoded_bytes += len(samples)
+            if self._draft.add_samples(digest):
+                yield {"waveform": samples}
+
+        of_channels = hasher.finish()
+        for index, (key, row) in enumerate(wanted):
+            outcome = outcomes[index]
+            of_row = fingerprints.join_channel(of_channels, _choose_channel(row, self._reading))
+            if not isinstance(outcome, str):
+                self._draft.add_clip(key, *outcome, of_row)
+            elif self._reading.on_error == "skip":
+                self._draft.add_error(key, outcome, of_row)
+            else:
+                self._refusal = self._refusal or f"{row.source}: {outcome}"
+
+
+def _read_rows(
+    rows: Sequence[Row], reading: Reading, hasher: fingerprints.Hasher
+) -> Iterator[tuple[int, np.ndarray | AudioError]]:
+    """Decodes rows that all lie in the same audio file; yields each one's index and outcome."""
     path = rows[0].path
     # Earlier releases read only the first of several concatenated M4A or WebM files. A run that
     # began under them has `whole_media` off, to keep its data.
     ends_early = not reading.whole_media and joined_files.is_media_container(path)
-    row_segments = []
-    for row in rows:
-        channel = reading.channel if row.channel is None else row.channel
-        row_segments.append(segments.Segment(row.start, row.end, channel))
-    waveforms = segments.read(
+    whole = reading.whole and not ends_early
+    return segments.read(
         path,
-        row_segments,
+        [segments.Segment(row.start, row.end, _choose_channel(row, reading)) for row in rows],
         reading.sample_rate,
         max_seconds=reading.max_seconds,
-        whole=reading.whole and not ends_early,
+        whole=whole,
         checks_end=reading.checks_recordings,
         allows_overshoot=reading.allows_overshoot,
+        tap=hasher.tap if whole and reading.decodes_in_order else None,
     )
-    for index, waveform in waveforms:
-        row = rows[index]
-        if isinstance(waveform, AudioError):
-            yield index, f"{row.source}: {waveform}"
-        elif problem := _describe_shortness(row, len(waveform), reading):
-            yield index, f"{row.source}: {path}: {problem}."
-        else:
-            samples = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
-            yield index, samples.astype(np.int16).tobytes()
-
-
-def _describe_shortness(row: Row, num_samples: int, reading: Reading) -> str | None:
-    """Returns an error message if a row's audio is too short to train on, else None."""
-    seconds = num_samples / reading.sample_rate
-    if num_samples < reading.min_seconds * reading.sample_rate:
-        return f"{seconds:.3f} s are less than the least of {reading.min_seconds:g} s; leave it out"
-    if reading.checks_recordings and (excess := speech_rate.describe_excess(row.text, seconds)):
-        return f"{excess}; correct the row, or leave it out"
-    return None

@@ -13,10 +13,8 @@ A row is one parsed line of a manifest. To prepare rows is to decode their audio
 as records. A side is one channel of one file, such as one party of a telephone call.
 """
 
-import contextlib
 import csv
 import dataclasses
-import json
 import math
 import os
 import pathlib
@@ -25,13 +23,12 @@ from typing import Literal, NamedTuple, overload
 
 import numpy as np
 
-from ...core.files import whole_file
 from ...core.files.data_folder import default_data_dir
-from ...core.files.record_folder import RecordFolder
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ..config.run import DataConfig
 from ..text import Vocabulary
 from . import ldc, learned, manifest_file, records
+from ._prepared import Split, Waveforms
 
 PROMPTS = pathlib.Path(__file__).parents[1] / "prompts"
 PROMPTS_SAMPLE_RATE = 8000  # Hz
@@ -164,7 +161,9 @@ class Corpus:
     attribution: str = ""  # credit to show with results
     train_words: tuple[tuple[Word, ...], ...] = ()  # of each training utterance, if aligned
     has_splits: bool = True  # whether the manifest assigns the splits
-    prepared: pathlib.Path | None = None  # the folder of its records
+    prepared: pathlib.Path | None = None  # see `records.Prepared.folder`
+    # Of each of `rows`, if its preparation has taken them; see `learned.find_sources`.
+    fingerprints: Sequence[str] = dataclasses.field(default=(), repr=False, compare=False)
     # By an utterance's name, a number for its file and channel.
     sides: Mapping[str, int] = dataclasses.field(default_factory=dict, repr=False, compare=False)
     # How `open_data` read and split it. A saved model holds this, so that `gossamer evaluate` takes
@@ -179,7 +178,9 @@ class Corpus:
 
         A model's record of its training data is made from them; see `learned`.
         """
-        return learned.find_sources(self.rows, self.speakers, self.prepared)
+        if not self.rows:  # A bundled corpus lists none.
+            return []
+        return learned.find_sources(self.rows, self.speakers, self.prepared, self.fingerprints)
 
     def in_language(self, language: str) -> "Corpus":
         """Returns the corpus with the code of its language in each split."""
@@ -200,14 +201,14 @@ class Corpus:
         if len(utterances) == len(rows):
             # No row was skipped, so the rows in that order give the names without loading audio.
             ordered = sorted(self.rows, key=lambda row: ("train", "dev", "test").index(row.split))
-            names = map(_stored_name, ordered)
+            names = (row.stored_name for row in ordered)
         else:
             names = (utterance.name for utterance in utterances)
         index_by_name = {name: index for index, name in enumerate(names)}
 
         def select(split: str) -> Utterances:
             """Returns the utterances of the rows that move to `split`, without skipped rows."""
-            row_names = (_stored_name(row) for row in rows if row.split == split)
+            row_names = (row.stored_name for row in rows if row.split == split)
             indices = [index_by_name[name] for name in row_names if name in index_by_name]
             return utterances.select(indices)
 
@@ -374,10 +375,28 @@ def prepare_manifest(
     data_dir: str | os.PathLike[str] | None = None,
 ) -> Corpus:
     """Opens a parsed manifest's recordings, after decoding and caching them if necessary."""
-    name, rows = pathlib.Path(path).stem, listed.rows
-    corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=listed.skipped)
+    name = pathlib.Path(path).stem
+    prepared = records.store(name, listed.rows, reading, data_dir or default_data_dir())
+    return open_listed(name, listed, prepared, reading, vocabulary)
+
+
+def open_listed(
+    name: str,
+    listed: Listed,
+    prepared: records.Prepared,
+    reading: records.Reading,
+    vocabulary: Vocabulary | None,
+) -> Corpus:
+    """Opens the prepared recordings of a parsed manifest."""
+    corpus = open_prepared(
+        name, prepared, reading.sample_rate, vocabulary=vocabulary, skipped=listed.skipped
+    )
     return dataclasses.replace(
-        corpus, has_splits=listed.has_splits, rows=rows, speakers=listed.speakers
+        corpus,
+        has_splits=listed.has_splits,
+        rows=listed.rows,
+        speakers=listed.speakers,
+        sides=records.number_sides(listed.rows),
     )
 
 
@@ -446,7 +465,6 @@ def load_rows(
     reading: records.Reading,
     data_dir: str | os.PathLike[str] | None,
     *,
-    vocabulary: Vocabulary | None = None,
     skipped: Sequence[str] = (),
     attribution: str = "",
 ) -> Corpus:
@@ -455,24 +473,26 @@ def load_rows(
     `skipped` are the messages of lines that the caller left out; one warning counts them together
     with the unusable recordings.
     """
-    folder = records.store(name, rows, reading, data_dir or default_data_dir())
-    corpus = open_prepared(
-        name, folder, reading.sample_rate, vocabulary=vocabulary, skipped=skipped
-    )
-    return dataclasses.replace(corpus, attribution=attribution, sides=number_sides(rows))
+    prepared = records.store(name, rows, reading, data_dir or default_data_dir())
+    corpus = open_prepared(name, prepared, reading.sample_rate, vocabulary=None, skipped=skipped)
+    return dataclasses.replace(corpus, attribution=attribution, sides=records.number_sides(rows))
 
 
 def open_prepared(
     name: str,
-    folder: RecordFolder,
+    prepared: records.Prepared,
     sample_rate: int,
     *,
     vocabulary: Vocabulary | None,
     skipped: Sequence[str],
 ) -> Corpus:
     """Opens prepared recordings, and warns of those that were left out, and of `skipped` lines."""
-    skipped = [*skipped, *folder.skipped]
-    splits = {split: _open(folder, split, sample_rate) for split in records.SPLITS}
+    skipped = [*skipped, *prepared.skipped]
+    splits = dict.fromkeys(records.SPLITS, Utterances.of(()))
+    for split, waveforms in prepared.open().items():
+        listed = prepared.splits[split]
+        reader = _Stored(listed, waveforms, sample_rate)
+        splits[split] = Utterances(reader, listed.lengths / sample_rate, listed.texts)
     texts = [text for utterances in splits.values() for text in utterances.texts]
     records.warn_of_skipped(skipped, len(texts) + len(skipped))
     return Corpus(
@@ -482,55 +502,18 @@ def open_prepared(
         test=splits["test"],
         vocabulary=vocabulary or Vocabulary.of(texts),
         sample_rate=sample_rate,
-        prepared=folder.path,
+        prepared=prepared.folder,
+        fingerprints=prepared.fingerprints,
     )
 
 
-def number_sides(rows: Sequence[records.Row]) -> dict[str, int]:
-    """Maps each utterance's name to a number for its conversation side: its file and channel.
-
-    Sides are numbered as they first occur. Three rows in the channels 0, 1 and 0 of one file get
-    0, 1 and 0. Features can then be normalized over all utterances with the same number.
-    """
-    number_by_side: dict[tuple[pathlib.Path, int | None], int] = {}
-    number_by_name = {}
-    for row in rows:
-        side = row.path, row.channel
-        if side not in number_by_side:
-            number_by_side[side] = len(number_by_side)
-        number_by_name[_stored_name(row)] = number_by_side[side]
-    return number_by_name
-
-
-def _stored_name(row: records.Row) -> str:
-    """A row's name as it is stored, with characters that UTF-8 cannot encode escaped."""
-    return row.name.encode(errors="backslashreplace").decode()
-
-
-def _open(folder: RecordFolder, split: str, sample_rate: int) -> Utterances:
-    """Opens one split. The first call scans it for durations and texts, and caches them."""
-    if split not in folder.shard_lengths:  # The split has no records.
-        return Utterances.of(())
-    reader = _Stored(folder.open(split), sample_rate)
-    cache_file = folder.path / f"index-{split}.json"
-    try:
-        summary = json.loads(cache_file.read_text(encoding="utf-8"))
-    except (OSError, ValueError):  # no cache yet, or a damaged one
-        utterances = map(reader, range(len(reader.source)))
-        lengths_and_texts = [(len(utterance.waveform), utterance.text) for utterance in utterances]
-        lengths, texts = zip(*lengths_and_texts, strict=True)
-        summary = {"samples": lengths, "texts": texts}
-        with contextlib.suppress(OSError):  # the folder may be read-only
-            whole_file.write_text(cache_file, json.dumps(summary, ensure_ascii=False))
-    seconds = np.array(summary["samples"]) / sample_rate
-    return Utterances(reader, seconds, tuple(summary["texts"]))
-
-
 class _Stored(NamedTuple):
-    """Reads utterances from array_record files."""
+    """A picklable `Utterances.read` for a prepared split."""
 
-    source: Sequence
+    split: Split
+    waveforms: Waveforms
     sample_rate: int  # Hz
 
     def __call__(self, index: int) -> Utterance:
-        return Utterance(*records.decode(self.source[index]), self.sample_rate)
+        name, text = self.split.names[index], self.split.texts[index]
+        return Utterance(name, text, self.waveforms[index], self.sample_rate)

@@ -27,7 +27,7 @@ from pathlib import Path
 
 import cattrs
 
-from .fingerprints import hash_files, hash_head
+from .fingerprints import hash_files, hash_head, join_channel
 from .records import SPLITS, Row
 
 _DIGITS = 16  # of each hexadecimal digest and of the key; 64 bits do not collide by chance
@@ -61,7 +61,10 @@ class _Training:
 
 
 def find_sources(
-    rows: Sequence[Row], speakers: Mapping[str, str], prepared: Path | None = None
+    rows: Sequence[Row],
+    speakers: Mapping[str, str],
+    prepared: Path | None = None,
+    fingerprints: Sequence[str] = (),
 ) -> list[Source]:
     """Fingerprints the recordings of a manifest.
 
@@ -69,16 +72,14 @@ def find_sources(
         rows: of the manifest.
         speakers: by the name of a row.
         prepared: the folder of these rows' prepared recordings, which caches the fingerprints.
+        fingerprints: those of each row, separated by spaces, if its preparation has taken them.
     """
-    paths = list(dict.fromkeys(row.path for row in rows))
-    by_path = dict(zip(paths, hash_files(paths, prepared), strict=True))
     sources = []
-    for row in rows:
-        channel, of_channels = row.channel or 0, by_path[row.path]
+    for row, of_row in zip(rows, fingerprints or _hash_rows(rows, prepared), strict=True):
         source = Source(
             path=row.path,
-            channel=channel,
-            fingerprints=of_channels[channel] if channel < len(of_channels) else (),
+            channel=row.channel or 0,
+            fingerprints=of_row.split(),
             start=row.start or 0.0,
             end=math.inf if row.end is None else row.end,
             speaker=speakers.get(row.name, ""),
@@ -86,6 +87,12 @@ def find_sources(
         )
         sources.append(source)
     return sources
+
+
+def _hash_rows(rows: Sequence[Row], prepared: Path | None) -> list[str]:
+    paths = list(dict.fromkeys(row.path for row in rows))
+    by_path = dict(zip(paths, hash_files(paths, prepared), strict=True))
+    return [join_channel(by_path[row.path], row.channel) for row in rows]
 
 
 def describe(sources: Sequence[Source]) -> str:

@@ -1,35 +1,38 @@
 """Opens a large manifest again without parsing it.
 
-A million rows take a minute to parse and normalize. So the outcome is kept beside the prepared
-recordings, in two files whose names have a digest of the manifest's content and of the options:
+A million rows take a minute to parse and normalize. So the outcome is kept in the folder of the
+prepared manifest, in two files whose names have a digest of its content and of the options:
 
-    opened-KEY.json   what training needs, and the files on which that depends
-    rows-KEY.json     the rows and their speakers, which are loaded only when they are used
+    opened-KEY.json.gz   what training needs, and the files on which that depends
+    rows-KEY.json.gz     the rows, speakers and fingerprints, which are loaded only when used
 
-They serve as long as no recording has changed, nor any other file that the parser looked for.
+They serve as long as no recording has changed, nor any other file that the parser looked for, and
+the cache has all their audio. gzip gives them a checksum.
 """
 
 import contextlib
 import dataclasses
 import functools
+import gzip
 import hashlib
 import io
 import json
 import os
 import sys
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...core.files import caching, folder_walk, record_folder, whole_file
-from ...core.files.data_folder import default_data_dir
+from ...core.files import caching, data_folder, folder_walk, record_folder
 from ...core.files.table_rules import TableRules
 from ..text import Vocabulary
-from . import corpus, dependencies, learned, list_formats, manifest_file
+from . import _clips, corpus, dependencies, learned, list_formats, manifest_file, records
 from .corpus import Corpus
-from .records import Reading, Row
+from .records import Prepared, Reading, Row
 
 MIN_ROWS = 10_000  # fewer are parsed within a second
+_READ_ERRORS = OSError, EOFError, zlib.error  # of a missing or damaged gzip file
 
 
 @dataclasses.dataclass(frozen=True)
@@ -64,14 +67,16 @@ class _Outcome:
     has_splits: bool
     learned: str  # see `Opened`
     notices: str  # what the parser wrote to standard error
-    skipped: list[str]  # why lines were left out; the prepared folder tells of recordings
+    skipped: list[str]  # why lines were left out; `prepared` tells of recordings
+    prepared: dict[str, Any]  # see `Prepared.to_json`
 
 
 def open_manifest(request: Request) -> Opened:
     """Opens a manifest as `corpus.manifest` does; a large one is parsed only the first time."""
     key = _make_key(request)
+    root = record_folder.open_root(data_folder.default_data_dir())
     # The name of the prepared folder is unknown without the rows, so search all of them.
-    for file in default_data_dir().glob(f"*/{record_folder.VERSION}/opened-{key}.json"):
+    for file in root.glob(f"*/{record_folder.VERSION}/opened-{key}.json.gz"):
         if outcome := _read_valid(file, key):
             return _reopen(request, file.parent, key, outcome)
 
@@ -92,7 +97,8 @@ def open_manifest(request: Request) -> Opened:
     # The states come before the preparation, so that a change during its hours is noticed later.
     paths = sorted({*looked_for, *(str(row.path) for row in listed.rows)})
     states = dependencies.digest_states(paths)
-    opened = corpus.prepare_manifest(path, listed, request.reading, vocabulary)
+    prepared = records.store(path.stem, listed.rows, request.reading, root)
+    opened = corpus.open_listed(path.stem, listed, prepared, request.reading, vocabulary)
     outcome = _Outcome(
         paths=paths,
         states=states,
@@ -102,6 +108,7 @@ def open_manifest(request: Request) -> Opened:
         learned=learned.describe(opened.find_sources()),
         notices=notices.getvalue(),
         skipped=listed.skipped,
+        prepared=prepared.to_json(),
     )
     with contextlib.suppress(OSError):  # a folder that others prepared
         _keep(opened, key, outcome)
@@ -132,24 +139,29 @@ def _record_notices() -> Iterator[io.StringIO]:
 
 
 def _keep(opened: Corpus, key: str, outcome: _Outcome) -> None:
-    """Caches a parsed manifest's rows and outcome in the folder of its prepared recordings."""
-    assert opened.prepared is not None  # the folder, which `prepare_manifest` has set
-    listed = {"rows": opened.rows, "speakers": opened.speakers}
-    whole_file.write_text(
-        opened.prepared / f"rows-{key}.json", json.dumps(listed, default=os.fspath)
-    )
-    whole_file.write_text(opened.prepared / f"opened-{key}.json", json.dumps(vars(outcome)))
+    """Caches a parsed manifest's rows and outcome in its prepared folder."""
+    folder = opened.prepared
+    assert folder is not None
+    listed = {"rows": opened.rows, "speakers": opened.speakers, "fingerprints": opened.fingerprints}
+    with data_folder.preparing(folder.parent), record_folder.drafting(folder.parent) as draft:
+        folder.mkdir(exist_ok=True)
+        for name, content in ("rows", listed), ("opened", vars(outcome)):
+            file = draft / f"{name}-{key}.json.gz"
+            text = json.dumps(content, default=os.fspath)
+            file.write_bytes(gzip.compress(text.encode(), compresslevel=1))
+            file.replace(folder / file.name)
 
 
 def _read_valid(file: Path, key: str) -> _Outcome | None:
     """Reads an outcome; None if it is damaged or incomplete, or one of its files has changed."""
     try:
-        outcome = _Outcome(**json.loads(file.read_bytes()))
-    except (OSError, ValueError, TypeError):
+        outcome = _Outcome(**json.loads(gzip.decompress(file.read_bytes())))
+    except (*_READ_ERRORS, ValueError):
         return None
-    has_rows = file.with_name(f"rows-{key}.json").is_file()
+    has_rows = file.with_name(f"rows-{key}.json.gz").is_file()
+    has_audio = all(_clips.is_intact(file.parents[2] / name) for name in outcome.prepared["files"])
     is_current = outcome.states == dependencies.digest_states(outcome.paths)
-    return outcome if has_rows and is_current else None
+    return outcome if has_rows and has_audio and is_current else None
 
 
 def _reopen(request: Request, prepared: Path, key: str, outcome: _Outcome) -> Opened:
@@ -157,17 +169,18 @@ def _reopen(request: Request, prepared: Path, key: str, outcome: _Outcome) -> Op
     sys.stderr.write(outcome.notices)
     opened = corpus.open_prepared(
         request.path.stem,
-        record_folder.read(prepared),
+        Prepared.from_json(outcome.prepared, prepared),
         request.reading.sample_rate,
         vocabulary=request.vocabulary or Vocabulary(tuple(outcome.characters)),
         skipped=outcome.skipped,
     )
-    stored = _StoredRows((prepared / f"rows-{key}.json").absolute())
+    stored = _StoredRows((prepared / f"rows-{key}.json.gz").absolute())
     opened = dataclasses.replace(
         opened,
         has_splits=outcome.has_splits,
         rows=_LazyList(stored.load_rows),
         speakers=_LazyDict(stored.load_speakers),
+        fingerprints=_LazyList(stored.load_fingerprints),
         # A side is one channel of one file, as of one party in a call.
         sides=_LazyDict(stored.load_sides),
     )
@@ -181,13 +194,21 @@ class _StoredRows:
     path: Path
 
     @functools.cached_property
-    def _content(self) -> tuple[list[Row], dict[str, str]]:
-        listed = json.loads(self.path.read_bytes())
+    def _content(self) -> tuple[list[Row], dict[str, str], list[str]]:
+        try:
+            listed = json.loads(gzip.decompress(self.path.read_bytes()))
+        except _READ_ERRORS as error:
+            with contextlib.suppress(OSError):
+                self.path.unlink()
+            raise ValueError(
+                f"{self.path}: this file of the cache cannot be read ({error}); launch again "
+                "without it, and it is written anew."
+            ) from error
         as_path = functools.cache(Path)  # segments of one file share their path
         rows = [
             Row(name, split, as_path(path), *rest) for name, split, path, *rest in listed["rows"]
         ]
-        return rows, listed["speakers"]
+        return rows, listed["speakers"], listed["fingerprints"]
 
     def load_rows(self) -> list[Row]:
         return self._content[0]
@@ -195,8 +216,11 @@ class _StoredRows:
     def load_speakers(self) -> dict[str, str]:
         return self._content[1]
 
+    def load_fingerprints(self) -> list[str]:
+        return self._content[2]
+
     def load_sides(self) -> dict[str, int]:
-        return corpus.number_sides(self.load_rows())
+        return records.number_sides(self.load_rows())
 
 
 class _Lazy:

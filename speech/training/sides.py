@@ -14,6 +14,7 @@ from ...core.files import whole_file
 from ...core.runs.progress import Amount
 from ...core.training import runner
 from ..audio import waveform_batches
+from ..corpora import records
 from ..corpora.corpus import Corpus
 from ..features import mel
 
@@ -30,8 +31,10 @@ def with_moments(corpus: Corpus) -> Corpus:
     except (OSError, ValueError, EOFError):
         moments = _measure(corpus)
         # The folder may be one that others prepared.
-        with contextlib.suppress(OSError), whole_file.draft(path) as draft, draft.open("wb") as out:
-            np.save(out, moments)
+        with contextlib.suppress(OSError):
+            records.make_folder(corpus.prepared)
+            with whole_file.draft(path) as draft, draft.open("wb") as out:
+                np.save(out, moments)
     of_sides = list(moments)  # which their utterances share
     by_name = {name: of_sides[side] for name, side in corpus.sides.items()}
     splits = corpus.train, corpus.dev, corpus.test

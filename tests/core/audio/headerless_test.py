@@ -9,7 +9,7 @@ import soundfile
 
 from gossamer.core.audio import duration, headerless, tracks
 from gossamer.speech import audio
-from gossamer.speech.corpora import _rows
+from gossamer.speech.corpora import _older_folders, _rows
 
 from .media import encode
 
@@ -80,6 +80,6 @@ def test_data_that_0_12_prepared_at_the_wrong_rate_are_not_reused(tmp_path, monk
     soundfile.write(path, TONE, 8000, format="RAW", subtype="ULAW")
     rows = [mock.Mock(path=path)]
     reading = _rows.Reading(8000, whole=False, follows_timestamps=False, checks_recordings=False)
-    name = _rows.folder_name("calls", rows, reading)
+    name = _older_folders.folder_name("calls", rows, reading)
     monkeypatch.setattr(headerless, "is_g711", lambda path: False)
-    assert _rows.folder_name("calls", rows, reading) != name
+    assert _older_folders.folder_name("calls", rows, reading) != name

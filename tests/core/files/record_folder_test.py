@@ -92,6 +92,31 @@ def test_a_file_that_was_cut_is_refused(pattern, tmp_path):
         record_folder.store("birds", never, tmp_path).open("train")
 
 
+def test_a_damaged_record_names_its_folder(tmp_path):
+    folder = record_folder.store("birds", generate, tmp_path, compress=False)
+    (file,) = folder.list_files("train")
+    content = bytearray(file.read_bytes())
+    content[120] ^= 1  # in the first record
+    file.write_bytes(content)
+    records = folder.open("train")
+    with pytest.raises(ValueError, match=r"birds.*remove this folder"):
+        records[0]
+
+
+def test_only_our_drafts_without_a_writer_are_removed(tmp_path):
+    for name in "killed", "busy":
+        with data_folder.preparing(tmp_path / name):
+            pass
+    stay = ["busy/incomplete.a/1.0.0", "killed/incomplete.tfds_1.0.0", "users/incomplete.a/1.0.0"]
+    for name in [*stay, "killed/incomplete.a/1.0.0"]:
+        (tmp_path / name).mkdir(parents=True)
+        (tmp_path / name / "records").write_text("a part")
+    (tmp_path / "users/.lock").touch()
+    with data_folder.preparing(tmp_path / "busy"):
+        record_folder.store("birds", generate, tmp_path)
+    assert sorted(tmp_path.rglob("records")) == [tmp_path / name / "records" for name in stay]
+
+
 WITHOUT_TFDS = """
 import sys
 from gossamer.language.texts.data import load_corpus

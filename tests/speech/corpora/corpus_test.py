@@ -173,18 +173,11 @@ def test_changed_recordings_are_prepared_anew(tmp_path):
 
 
 @pytest.mark.slow
-def test_durations_and_texts_are_kept(tmp_path):
+def test_a_prepared_split_can_be_pickled(tmp_path):
     write_recording(tmp_path, seconds=0.5)
     path = write_list(tmp_path, ("a.wav", "été", "train"))
-    options = {"language": "fr", "data_dir": tmp_path / "data"}
-    for content in (None, "{broken", '{"samples": [4000], "texts": ["kept"]}'):
-        if content is not None:
-            (index,) = (tmp_path / "data").rglob("index-train.json")
-            index.write_text(content)
-        loaded = corpus.manifest(path, **options).train
-        assert loaded.texts == (("kept",) if content and "kept" in content else ("été",))
-        assert loaded.seconds.tolist() == [0.5]
-        assert loaded[0].text == "été"
+    loaded = corpus.manifest(path, language="fr", data_dir=tmp_path / "data").train
+    assert (loaded.texts, loaded[0].text, loaded.seconds.tolist()) == (("été",), "été", [0.5])
     elsewhere = pickle.loads(pickle.dumps(loaded))  # by learners in other processes
     np.testing.assert_array_equal(elsewhere[0].waveform, loaded[0].waveform)
 
@@ -209,8 +202,8 @@ def test_bad_lines_are_refused_and_nothing_is_written(tmp_path):
     data = tmp_path / "data"
     with pytest.raises(manifest_file.ManifestError, match="line 6: `split` must be one of"):
         corpus.manifest(path, data_dir=data)
-    path.write_text("".join(path.read_text().splitlines(keepends=True)[:3]))
-    with pytest.raises(audio.AudioError, match=r"list\.tsv, line 3: .*broken\.wav: not") as caught:
+    path = write_list(tmp_path, ("broken.wav", "hello", "train"), ("good.wav", "hello", "train"))
+    with pytest.raises(audio.AudioError, match=r"list\.tsv, line 2: .*broken\.wav: not") as caught:
         corpus.manifest(path, data_dir=data)
     assert str(caught.value).startswith(str(path))
     assert "\n" not in str(caught.value)

@@ -1,5 +1,6 @@
 """The second launch on a large manifest."""
 
+import gzip
 import json
 import os
 import pickle
@@ -32,6 +33,12 @@ def path(tmp_path, monkeypatch):
     path = Path("list.csv")
     path.write_text("\n".join(["audio,text,start,end,speaker,language,other", *rows]), "utf-8")
     return path
+
+
+def damage(file):
+    content = bytearray(file.read_bytes())
+    content[len(content) // 3] ^= 1
+    file.write_bytes(content)
 
 
 def describe(data):
@@ -91,10 +98,25 @@ def test_other_options_are_noticed(path):
 
 def test_a_damaged_file_is_written_anew_and_all_are_cleared_with_the_cache(path):
     first = speech.open_data(path)
-    (kept,) = first.prepared.glob("opened-*.json")
-    kept.write_text("{")
+    (kept,) = first.prepared.glob("opened-*")
+    damage(kept)
     assert describe(speech.open_data(path)) == describe(first)
-    assert json.loads(kept.read_text())
+    assert json.loads(gzip.decompress(kept.read_bytes()))
     for entry in cache_entries.list_entries(Path("prepared")):
         cache_entries.remove(entry.path, entry.kind)
     assert not first.prepared.exists()
+
+
+def test_damaged_rows_are_named_and_written_anew(path):
+    first = speech.open_data(path)
+    damage(*first.prepared.glob("rows-*"))
+    with pytest.raises(ValueError, match=r"rows-.*launch again"):
+        speech.open_data(path).find_sources()
+    assert describe(speech.open_data(path)) == describe(first)
+
+
+def test_audio_that_was_removed_from_the_cache_is_decoded_again(path):
+    expected = describe(speech.open_data(path))
+    (entry,) = (x for x in cache_entries.list_entries(Path("prepared")) if "audio" in x.name)
+    cache_entries.remove(entry.path, entry.kind)
+    assert describe(speech.open_data(path)) == expected
