@@ -12,6 +12,7 @@ import optax
 import gossamer
 from gossamer import speech
 
+FEATURES = speech.Features()  # 8 kHz, 40 filters with their deltas, and two frames stacked
 AXES, REPLICAS = {"site": 2, "host": 2}, 4  # They share the devices that exist.
 RNNT = speech.TransducerConfig(
     encoder_layers=2, encoder_size=64, reduce_after=(1,), embedding_size=32, predictor_size=32,
@@ -43,10 +44,13 @@ def train(folder, loss, variables, stream, peak_rate, steps, key):
 def transducer_loss(model, source, variables, batch, key):
     """Returns one replica's loss; `source` is a language model for scheduled sampling, or None."""
     keys, size = jax.random.split(key, 6), model.vocabulary_size
-    x, paddings = speech.log_mel(batch["waveform"], waveform_paddings=batch["waveform_paddings"])
-    x = speech.normalize(x, paddings)
-    x, paddings = speech.drop_and_insert(keys[0], x, paddings, **PERTURBATION)
-    x = speech.spec_augment(keys[1], x, paddings, num_time_masks=2, max_frequency_width=6)
+
+    def augment(x, paddings):
+        x, paddings = speech.drop_and_insert(keys[0], x, paddings, **PERTURBATION)
+        x = speech.spec_augment(keys[1], x, paddings, num_time_masks=2, max_frequency_width=6)
+        return x, paddings
+
+    x, paddings = FEATURES.extract(batch, augment)
     targets = batch["labels"], batch["label_paddings"]
     if "alternatives" in batch:  # N-best label smoothing: some targets become hypotheses.
         nbest = batch["alternatives"], batch["alternative_paddings"]
@@ -56,7 +60,7 @@ def transducer_loss(model, source, variables, batch, key):
         lm = {"language_model_step": source.step, "initial_state": source.initial_state(len(x))}
         history = speech.top_k_sampling(keys[4], history, targets[1], **lm, rate=0.03)
     net = model.bind(variables, rngs={"dropout": keys[5]})
-    encoded, paddings = net.encode(*speech.assemble(x, paddings), deterministic=False)
+    encoded, paddings = net.encode(x, paddings, deterministic=False)
     predicted = net.predict(history, deterministic=False)  # `history`: the targets, with noise
     losses = speech.joint_transducer_loss(net.join, encoded, predicted, paddings, *targets)
     losses += 0.3 * speech.ctc_loss(net.connect(encoded), paddings, *targets)  # auxiliary CTC head
@@ -93,7 +97,7 @@ def claim(run, *inputs):
 def main(data, text, run, steps, seed, precision="float32"):
     """Trains in float and then in 4 bits, and scores the saved files on the validation set."""
     print(f"Training {REPLICAS} replicas on {jax.devices()[0].device_kind}.", flush=True)
-    corpus, key = speech.open_data(data), jax.random.key(seed)
+    corpus, key = speech.open_data(data, features=FEATURES), jax.random.key(seed)
     batches = partial(speech.batches, corpus, batch_size=16, speed=(0.9, 1.1))
     sentences = text.read_text(encoding="utf-8").splitlines() if text else []
     audio = [hashlib.sha256(utterance.waveform.tobytes()).digest() for utterance in corpus.train]
@@ -105,7 +109,7 @@ def main(data, text, run, steps, seed, precision="float32"):
         train_language_model(files["external"], corpus, sentences, steps, key)
         fusion = {"language_model": files["external"], "source_model": files["source"]}
     first = jax.device_put(next(batches(num_buckets=1)))
-    x = speech.features.extract(first["waveform"], waveform_paddings=first["waveform_paddings"])
+    x = FEATURES.extract(first)
     model = speech.Transducer(RNNT, len(corpus.vocabulary), dtype=precision)
     start = jax.jit(model.init)(key, *x, first["labels"])
     for layer in start["params"]["output"], start["params"]["ctc_output"]:

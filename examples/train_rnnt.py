@@ -112,7 +112,7 @@ def train_step(model, optimizer, key, batch):
 def main(data, output, steps, bits, language_model):
     """Trains and saves a model, and scores the file on the validation set."""
     print("Training on", jax.devices()[0].device_kind)
-    corpus = speech.open_data(data)
+    corpus = speech.open_data(data, features=speech.Features())
     output.parent.mkdir(parents=True, exist_ok=True)
     model = ConformerTransducer(len(corpus.vocabulary), nnx.Rngs(0))
     if bits == 4:

@@ -21,6 +21,7 @@ from .features import drop_and_insert as drop_and_insert
 from .features import log_mel as log_mel
 from .features import normalize as normalize
 from .features import spec_augment as spec_augment
+from .features.definition import Features as Features
 from .graphs.hmm.frame_alignment import FrameAlignment as FrameAlignment
 from .networks.acoustic_model import AcousticModel as AcousticModel
 from .networks.language_model import LanguageModel as LanguageModel

@@ -52,6 +52,16 @@ class DataConfig:
     """Statistics used for feature normalization: per `recording`, `running` (for streaming), or per
     conversation `side` (transducers only). A side consists of all manifest segments from the same
     file and channel."""
+    # With `sample_rate` and `normalization`, the next four are the fields of `speech.Features`. A
+    # run takes them from its initial model.
+    num_filters: tyro.conf.Suppress[int] = 40
+    """Number of mel filters."""
+    deltas: tyro.conf.Suppress[bool] = True
+    """Whether first and second differences over time are appended."""
+    stack: tyro.conf.Suppress[int] = 2
+    """Number of consecutive frames that are joined into one."""
+    skip: tyro.conf.Suppress[int | None] = None
+    """Frames from one stack to the next; by default `stack`."""
     speed: tuple[float, float] = (0.85, 1.15)
     """Range of speed perturbation factors. (1, 1) disables speed perturbation."""
     tempo: tuple[float, float] = (1.0, 1.0)

@@ -26,6 +26,7 @@ import numpy as np
 from ...core.files.data_folder import default_data_dir
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ..config.run import DataConfig
+from ..features.definition import Features
 from ..text import Vocabulary
 from . import ldc, learned, manifest_file, records
 from ._prepared import Split, Waveforms
@@ -172,6 +173,15 @@ class Corpus:
     # The rows of a user's manifest, with any whose recordings were skipped; their speakers by name.
     rows: Sequence[records.Row] = dataclasses.field(default=(), repr=False, compare=False)
     speakers: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False, compare=False)
+    features: Features | None = None  # as stated to `open_data`; `save` stores them
+
+    def __post_init__(self) -> None:
+        """Raises `ValueError` if the features are those of another sample rate."""
+        if self.features is not None and self.features.sample_rate != self.sample_rate:
+            raise ValueError(
+                f"`features` are of {self.features.sample_rate} Hz, but the recordings of "
+                f"{self.sample_rate} Hz; pass them to `open_data`, without a `sample_rate`."
+            )
 
     def find_sources(self) -> list[learned.Source]:
         """Returns the fingerprints, time range, speaker and split of each of `rows`.

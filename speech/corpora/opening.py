@@ -13,6 +13,7 @@ from typing import Any, Literal
 from ...core.files.table_rules import CURRENT_RULES
 from ..config import private_paths
 from ..config.run import DataConfig
+from ..features.definition import Features, read_features
 from ..text import Vocabulary
 from . import corpus, data_sources, learned, reopening
 from .corpus import Corpus
@@ -24,7 +25,8 @@ SPLIT_BY = "speakers"  # unless a run says otherwise: no test speaker is then he
 def open_data(
     source: str | os.PathLike[str] | Mapping[str, Any] | DataConfig = "prompts",
     *,
-    sample_rate: int = 8000,
+    features: Features | None = None,
+    sample_rate: int | None = None,
     language: str | None = None,
     vocabulary: Vocabulary | int | Iterable[str] | None = None,
     on_error: Literal["raise", "skip"] = "raise",
@@ -45,7 +47,9 @@ def open_data(
               cached;
             - the data options of a run, as the training commands pass them. These replace the
               other arguments, except `vocabulary`.
-        sample_rate: rate in Hz to which all recordings are resampled.
+        features: those that a recognizer will be trained on; `save` needs and stores them.
+        sample_rate: rate in Hz to which all recordings are resampled; by default that of
+            `features`, or else 8,000.
         language: language code of all texts; by default a manifest's column ``language``, or else
             "en", which keeps the letters a to z and spells numbers below 100. Others keep all
             letters. Any other numeral stays as written.
@@ -58,7 +62,7 @@ def open_data(
         source_rate: for data sources, the sample rate in Hz if their `dataset_info` has none.
 
     Returns:
-        The corpus, with its splits `train`, `dev` and `test`, and its `vocabulary`.
+        The corpus, with its splits `train`, `dev` and `test`, its `vocabulary` and `features`.
 
     Raises:
         ValueError: if the data cannot be read, or a text has a character outside `vocabulary`.
@@ -68,22 +72,46 @@ def open_data(
         >>> corpus.dev[0].text, len(corpus.vocabulary)
         ('all circuits are busy now', 29)
     """
+    if isinstance(source, DataConfig):
+        features, sample_rate = read_features(source), None
+    rate = _find_sample_rate(features, sample_rate)
+    if not isinstance(vocabulary, Vocabulary | int | None):
+        vocabulary = _make_vocabulary(vocabulary)
+    known = None if isinstance(vocabulary, int) else vocabulary
+    opened = _open(source, rate, language, known, on_error, columns, source_rate)
     if isinstance(vocabulary, int):
-        spelled = open_data(
-            source,
-            sample_rate=sample_rate,
-            language=language,
-            on_error=on_error,
-            columns=columns,
-            source_rate=source_rate,
-        )
         # The other splits add only their characters, so that their texts can be encoded too.
         subwords = Vocabulary.learn_bpe(
-            spelled.train.texts, vocabulary, characters=spelled.vocabulary.characters
+            opened.train.texts, vocabulary, characters=opened.vocabulary.characters
         )
-        return dataclasses.replace(spelled, vocabulary=subwords)
-    if not isinstance(vocabulary, Vocabulary | None):
-        vocabulary = _make_vocabulary(vocabulary)
+        opened = dataclasses.replace(opened, vocabulary=subwords)
+    return dataclasses.replace(opened, features=features)
+
+
+def _find_sample_rate(features: Features | None, sample_rate: int | None) -> int:
+    """Returns the rate that these arguments of `open_data` ask for; raises if they disagree."""
+    if features is None:
+        return DataConfig.sample_rate if sample_rate is None else sample_rate
+    if not isinstance(features, Features):
+        raise TypeError(f"`features` must be a `speech.Features(...)`, got {features!r:.80}.")
+    if sample_rate not in (None, features.sample_rate):
+        raise ValueError(
+            f"`sample_rate` must be the {features.sample_rate} Hz of `features`, got "
+            f"{sample_rate}; pass it to `Features` alone."
+        )
+    return features.sample_rate
+
+
+def _open(
+    source: str | os.PathLike[str] | Mapping[str, Any] | DataConfig,
+    sample_rate: int,
+    language: str | None,
+    vocabulary: Vocabulary | None,
+    on_error: Literal["raise", "skip"],
+    columns: tuple[str, str],
+    source_rate: int | None,
+) -> Corpus:
+    """Reads any kind of source; the arguments are those of `open_data`."""
     if isinstance(source, DataConfig):
         opened = _read(source, vocabulary)
         return opened.corpus.in_language(opened.language)

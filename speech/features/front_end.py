@@ -8,6 +8,7 @@ import jax.numpy as jnp
 
 from ..config.run import DataConfig
 from . import mel, whisper_mel
+from .definition import read_features
 
 
 class FrontEnd(NamedTuple):
@@ -17,10 +18,16 @@ class FrontEnd(NamedTuple):
     """Waveforms and their paddings to log-mel energies and frame paddings."""
     normalize: Callable[[DataConfig, jax.Array, jax.Array], jax.Array]
     """Normalizes the energies, so that zero is a typical value."""
-    assemble: Callable[[jax.Array, jax.Array], tuple[jax.Array, jax.Array]]
-    """Builds the network inputs, one frame per 20 ms, and their paddings."""
-    size: int
-    """Dimension of an input frame."""
+    assemble: Callable[[DataConfig, jax.Array, jax.Array], tuple[jax.Array, jax.Array]]
+    """Builds the network inputs and their paddings."""
+
+
+def _kaldi_mel(
+    data: DataConfig, waveform: jax.Array, paddings: jax.Array
+) -> tuple[jax.Array, jax.Array]:
+    return mel.log_mel(
+        waveform, data.sample_rate, waveform_paddings=paddings, num_filters=data.num_filters
+    )
 
 
 def _whisper_mel(
@@ -35,17 +42,18 @@ def _by_own_moments(data: DataConfig, features: jax.Array, paddings: jax.Array) 
     return mel.normalize(features, paddings, kind)
 
 
-KALDI = FrontEnd(
-    lambda data, x, paddings: mel.log_mel(x, data.sample_rate, waveform_paddings=paddings),
-    _by_own_moments,
-    mel.assemble,
-    size=240,  # 40 filters, their deltas and delta-deltas, two frames stacked
-)
+def _assemble(
+    data: DataConfig, features: jax.Array, paddings: jax.Array
+) -> tuple[jax.Array, jax.Array]:
+    skip = read_features(data).stride
+    return mel.assemble(features, paddings, deltas=data.deltas, stack=data.stack, skip=skip)
+
+
+KALDI = FrontEnd(_kaldi_mel, _by_own_moments, _assemble)
 WHISPER = FrontEnd(
     _whisper_mel,
     lambda data, x, paddings: whisper_mel.normalize(x, paddings),
-    mel.stack_frames,
-    size=2 * whisper_mel.FILTERS,
+    lambda data, x, paddings: mel.stack_frames(x, paddings),
 )
 
 
@@ -55,7 +63,7 @@ def recognizer_inputs(
     """Computes a recognizer's input features.
 
     Args:
-        data: the sample rate and the normalization.
+        data: states the features.
         waveform: ``[..., samples]`` in [-1, 1].
         paddings: ``[..., samples]``, 1 at padded samples.
         front_end: of the network.
@@ -64,7 +72,7 @@ def recognizer_inputs(
         Features ``[..., frames, size]`` and paddings ``[..., frames]``.
     """
     features, paddings = front_end.log_mel(data, waveform, paddings)
-    return front_end.assemble(front_end.normalize(data, features, paddings), paddings)
+    return front_end.assemble(data, front_end.normalize(data, features, paddings), paddings)
 
 
 def for_batch(data: DataConfig, batch: dict[str, jax.Array], front_end: FrontEnd) -> FrontEnd:

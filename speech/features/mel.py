@@ -55,6 +55,8 @@ def extract(
 ) -> tuple[jax.Array, jax.Array]:
     """Computes a recognizer's input: log-mel, normalized, with deltas, stacked.
 
+    For a model that you will `save`, call `Features.extract`, whose settings the file stores.
+
     Args:
         waveform: samples in [-1, 1], or int16, ``[..., samples]``.
         sample_rate: samples per second.
@@ -81,7 +83,12 @@ def extract(
 
 
 def assemble(
-    features: jax.Array, paddings: jax.Array, *, stack: int = STACK, skip: int = STACK
+    features: jax.Array,
+    paddings: jax.Array,
+    *,
+    deltas: bool = True,
+    stack: int = STACK,
+    skip: int = STACK,
 ) -> tuple[jax.Array, jax.Array]:
     """Adds deltas to normalized log-mel features and stacks frames.
 
@@ -90,6 +97,7 @@ def assemble(
     Args:
         features: normalized log-mel, ``[..., frames, num_filters]``.
         paddings: ``[..., frames]``.
+        deltas: whether to add them; without, a frame has a third of the size.
         stack: frames joined into one.
         skip: stride between stacked frames.
 
@@ -102,7 +110,9 @@ def assemble(
         >>> inputs.shape  # half the frames, each with 40 filters and two deltas of two frames
         (49, 240)
     """
-    features = scale_deltas(add_deltas(trees.widen(features), paddings))
+    features = trees.widen(features)
+    if deltas:
+        features = scale_deltas(add_deltas(features, paddings))
     return stack_frames(features, paddings, stack=stack, skip=skip)
 
 

@@ -21,6 +21,7 @@ from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, WORDS
 from ..config.run import DataConfig
 from ..config.stored_config import upgrade_config
 from ..decoding.hybrid import Hybrid, read_run
+from ..features.definition import read_features
 from ..graphs import lexicon
 from ..graphs.lexicon import Lexicon
 from ..runtime import packed_hybrid
@@ -70,6 +71,11 @@ def read(config: HybridRun) -> Hybrid:
             raise ValueError(
                 f"`data.{name}` must be {there}, that of `--model {config.start_from}`, got {here}."
             )
+    if read_features(source.data) != read_features(data):
+        raise ValueError(
+            f"`--model {config.start_from}` reads other features than this command computes; "
+            "train it further in a script, with `speech.load_trainable`."
+        )
     variables = {"params": jax.jit(dequantize_tree)(source.params["params"])}
     if source.quantize == config.quantize and (policy := source.model.policy) is not None:
         # Clips calibrated on the largest codes reproduce the same scales.

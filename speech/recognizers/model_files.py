@@ -35,11 +35,11 @@ from ..corpora import learned
 from ..corpora.corpus import Corpus
 from ..decoding import hybrid, language_model
 from ..decoding.word_decoder import WordDecoder
-from ..features.mel import Normalization
+from ..features.definition import Features, read_features, store_features
 from ..networks.acoustic_model import AcousticModel
 from ..networks.language_model import LanguageModel
 from ..networks.transducer import Transducer
-from ..runtime import shape_checks, trunk
+from ..runtime import packed_hybrid, shape_checks, trunk
 from ..text import Vocabulary
 from ..training import held_out
 from .deployment import hybrid_export
@@ -55,8 +55,9 @@ class TrainableModel:
     model: Any  # the module; for a quantized file, as `gossamer.quantize` returns it
     variables: Any
     vocabulary: Vocabulary | None  # for `open_data`; a hybrid has none
-    sample_rate: int | None  # Hz, for `open_data` and the features; a language model has none
-    normalization: str | None  # for the features and `save`; a language model has none
+    sample_rate: int | None  # Hz; a language model has none
+    normalization: str | None  # of the features; a language model has none
+    features: Features | None  # for `open_data`; none for a language model or a frozen encoder
 
 
 def save(
@@ -65,14 +66,13 @@ def save(
     variables: Any,
     corpus: Corpus,
     *,
-    normalization: Normalization = "recording",
     decoder: WordDecoder | None = None,
     start_from: str | os.PathLike[str] | None = None,
 ) -> None:
     """Writes a trained model, for `load`, `gossamer transcribe` and `evaluate`.
 
-    The recognizer will compute its inputs as `features.extract` does by default, at the corpus's
-    sample rate. Quantized weights are packed, and our float models are stored in half precision.
+    The recognizer will compute the `Features` that the corpus was opened with. Quantized weights
+    are packed, and our float models are stored in half precision.
     The file appears only when it is complete, and holds no path, no speaker and no code.
 
     A transducer of your own is any Linen or NNX module, in float or from `gossamer.quantize`, with
@@ -91,28 +91,28 @@ def save(
             or an edited one, as in ``gossamer.quantize(model, "int4_bac", weight_bits=3)``.
         variables: the model's variables, of one replica; see `gossamer.average`. None for an NNX
             module, which holds them itself.
-        corpus: the training data, from `open_data`. The file holds its vocabulary, sample rate and
+        corpus: the training data, from `open_data`. The file holds its features, vocabulary and
             language, and hashes by which `gossamer evaluate` leaves out its training data.
-        normalization: how the features were normalized in training.
         decoder: the states, lexicon and language model of an `AcousticModel`, which needs them.
         start_from: the file or run folder that the initial weights came from, whose training data
             is then left out of evaluations too. The module of `load_trainable` knows this itself.
 
     Raises:
-        ValueError: if the variables or the corpus do not fit the model.
+        ValueError: if the variables or the corpus do not fit the model, or if the model reads
+            features and the corpus states none.
 
     Example:
         >>> from gossamer import speech
-        >>> trained, corpus = speech.load_trainable("prompts"), speech.open_data("prompts")
+        >>> trained = speech.load_trainable("prompts")
+        >>> corpus = speech.open_data("prompts", features=trained.features)
         >>> speech.save("mine.safetensors", trained.model, trained.variables, corpus)
         >>> speech.load("mine.safetensors").transcribe(corpus.dev[5].waveform, 8000).text
         'you are now unmuted'
     """
-    if normalization not in ("recording", "running"):
-        raise ValueError(f"`normalization` must be recording or running, got {normalization!r}.")
     if not isinstance(model, AcousticModel) and decoder is not None:
         raise ValueError("only an AcousticModel is saved with a `decoder`; leave it out.")
-    data_config = _describe_data(corpus, normalization, model, start_from)
+    features = _find_features(model, corpus)
+    data_config = _describe_data(corpus, features, model, start_from)
     if not (recognizer.is_ours(model) or isinstance(model, AcousticModel | LanguageModel)):
         # A user's own module.
         module_file.save(
@@ -129,7 +129,7 @@ def save(
     vocabulary = corpus.vocabulary
     _check_outputs(model, vocabulary, decoder)
     policy = model.policy
-    _check_shapes(model, variables)
+    _check_shapes(model, variables, features)
     if policy is None:
         _check_fits_half_precision(variables)
     else:
@@ -157,6 +157,26 @@ def save(
     recognizer.save(path, recognizer.Recognizer(public_config, vocabulary, variables, policy))
 
 
+def _find_features(model: Any, corpus: Corpus) -> Features:
+    """Returns the features for a model's file; raises if it needs some and nobody stated them."""
+    has_frozen_encoder = recognizer.is_ours(model) and model.config.trunk is not None
+    if has_frozen_encoder or isinstance(model, LanguageModel):
+        return Features(sample_rate=corpus.sample_rate)  # of which at most the rate is used
+    features = corpus.features
+    if features is None:
+        raise ValueError(
+            "`corpus` does not state the features that `model` was trained on. Open it with "
+            "`speech.open_data(..., features=speech.Features(...))`; the defaults of `Features` "
+            "are those of `speech.features.extract`."
+        )
+    if isinstance(model, AcousticModel) and features.frame_seconds != packed_hybrid.FRAME_SECONDS:
+        raise ValueError(
+            "an AcousticModel needs a frame of `features` every 20 ms, as its states have, got "
+            f"{1000 * features.frame_seconds:g} ms; train it with `Features(..., skip=2)`."
+        )
+    return features
+
+
 def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder | None) -> None:
     """Raises unless the vocabulary or the decoder's states match the model's output layer."""
     if isinstance(model, AcousticModel):
@@ -175,7 +195,7 @@ def _check_outputs(model: _Model, vocabulary: Vocabulary, decoder: WordDecoder |
 
 def _describe_data(
     corpus: Corpus,
-    normalization: Normalization,
+    features: Features,
     model: Any,
     start_from: str | os.PathLike[str] | None,
 ) -> DataConfig:
@@ -187,7 +207,7 @@ def _describe_data(
     of_origin = "" if start_from is None else held_out.read_record(os.fspath(start_from))
     of_model = model.learned if isinstance(model, Transducer | AcousticModel) else ""
     record = learned.join(of_origin, of_model, data.learned)
-    return dataclasses.replace(data, normalization=normalization, learned=record)
+    return dataclasses.replace(store_features(data, features), learned=record)
 
 
 def load_trainable(
@@ -206,15 +226,17 @@ def load_trainable(
             activations or to derive its scales anew, since a file holds no code.
 
     Returns:
-        The `model` and its `variables`, with the `vocabulary`, `sample_rate` and `normalization`
-        of its training. Pass a transducer's ``config.trunk`` to `batches` as `frozen_encoder`.
+        The `model` and its `variables`, with the `features`, `vocabulary` and `sample_rate` of its
+        training, for `open_data`. A transducer with a ``config.trunk`` has no `features`: pass that
+        name to `batches` as `frozen_encoder`.
 
     Raises:
         ValueError: if there is no such model, or `policy` is not its policy.
 
     Example:
         >>> trained = gossamer.speech.load_trainable("prompts")
-        >>> corpus = gossamer.speech.open_data("prompts", vocabulary=trained.vocabulary)
+        >>> options = {"features": trained.features, "vocabulary": trained.vocabulary}
+        >>> corpus = gossamer.speech.open_data("prompts", **options)
         >>> state = optax.adamw(1e-4).init(trained.variables)
     """
     stored, vocabulary, data = _read(os.fspath(model), policy)
@@ -226,10 +248,14 @@ def load_trainable(
         # clipping thresholds, which `split_clips` moves into their own collection.
         variables = jax.jit(module.from_float)(split_clips(variables))
     if data is None:  # a language model
-        return TrainableModel(module, variables, vocabulary, None, None)
+        return TrainableModel(module, variables, vocabulary, None, None, None)
     # The module carries the record to `save`, since training and `quantize` keep its fields.
     module = module.clone(learned=data.learned)
-    return TrainableModel(module, variables, vocabulary, data.sample_rate, data.normalization)
+    has_frozen_encoder = isinstance(module, Transducer) and module.config.trunk is not None
+    features = None if has_frozen_encoder else read_features(data)
+    return TrainableModel(
+        module, variables, vocabulary, data.sample_rate, data.normalization, features
+    )
 
 
 def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, DataConfig | None]:
@@ -263,24 +289,24 @@ def _read(model: str, policy: Policy | None) -> tuple[Any, Vocabulary | None, Da
     return stored, stored.vocabulary, stored.config.data
 
 
-def _check_shapes(model: _Model, variables: Any) -> None:
+def _check_shapes(model: _Model, variables: Any, features: Features) -> None:
     """Raises if a parameter is missing or has another shape than a recognizer expects."""
     if isinstance(model, LanguageModel):
         expected = shape_checks.of_language_model(model.config, model.vocabulary_size)
     elif isinstance(model, AcousticModel):
-        expected = shape_checks.of_acoustic_model(model.config, model.num_pdfs)
+        expected = shape_checks.of_acoustic_model(model.config, model.num_pdfs, features.size)
     else:
         name = model.config.trunk  # of a frozen encoder that computes the features, if any
-        trunk_size = None if name is None else trunk.find(name).size
-        expected = shape_checks.of_transducer(model.config, model.vocabulary_size, trunk_size)
+        size = (features if name is None else trunk.find(name)).size
+        expected = shape_checks.of_transducer(model.config, model.vocabulary_size, size)
     arrays_by_path = packing.leaves_by_name(variables)
     for name, shape in expected:
         actual = getattr(arrays_by_path.get(f"params/{name}"), "shape", None)
         if actual != shape:
             raise ValueError(
                 f"`variables` must hold params/{name} with the shape {shape}, got {actual}. Pass "
-                "all variables of one replica (see `gossamer.average`), for a model that reads "
-                "the default features of `features.extract`."
+                "all variables of one replica (see `gossamer.average`), and the corpus with the "
+                "`features` of the training."
             )
 
 

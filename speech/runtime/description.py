@@ -10,6 +10,7 @@ import numpy as np
 
 from ..config.run import DataConfig, SpeechConfig
 from ..features import filter_bank
+from ..features.definition import read_features
 from ..text import Vocabulary
 from .transcriber.numpy_front_end import FrontEnd
 
@@ -21,7 +22,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
         "sample_rate": config.data.sample_rate,
         "language": config.data.text_language,
         "normalization": config.data.normalization,
-        "frame_seconds": filter_bank.HOP_SECONDS * filter_bank.STACK * model.reduction,
+        "frame_seconds": read_features(config.data).frame_seconds * model.reduction,
         "longest_seconds": model.longest_seconds,
         "reduction": model.reduction,  # feature frames per encoder frame
         "bidirectional": model.bidirectional,
@@ -38,20 +39,23 @@ def front_end(data: DataConfig) -> FrontEnd:
     """The constants from which `transcriber` computes a recognizer's log-mel features."""
     window, hop = filter_bank.frame_size(data.sample_rate)
     # From a frame's samples to its spectrum, and from the power spectrum to mel energies.
-    spectrum_matrix, mel_filters = filter_bank.build(data.sample_rate, window)
+    spectrum_matrix, mel_filters = filter_bank.build(
+        data.sample_rate, window, num_filters=data.num_filters
+    )
     delta_filter = filter_bank.DELTA_FILTER
     # Filters over time for the features themselves, their deltas and their second deltas, centered
     # and padded to one length: [3, 2 REACH + 1].
     time_filters = np.ones(1), delta_filter, np.convolve(delta_filter, delta_filter)
     centered = [np.pad(taps, filter_bank.REACH - len(taps) // 2) for taps in time_filters]
-    time_taps = np.stack(centered)
+    # The scales give the deltas about the variance of the features themselves.
+    time_taps = np.stack(centered) * np.array(filter_bank.DELTA_SCALES)[:, None]
     return FrontEnd(
         analysis=spectrum_matrix.astype(np.float32),
         filters=mel_filters.astype(np.float32),
-        # The scales give the deltas about the variance of the features themselves.
-        differences=(time_taps * np.array(filter_bank.DELTA_SCALES)[:, None]).astype(np.float32),
+        differences=(time_taps if data.deltas else np.ones((1, 1))).astype(np.float32),
         hop=hop,
-        stack=filter_bank.STACK,  # frames joined into one
+        stack=data.stack,
+        skip=read_features(data).stride,
         scale=filter_bank.FULL_SCALE,  # from [-1, 1] to the range of 16-bit samples
         energy_floor=float(filter_bank.ENERGY_FLOOR),
         variance_floor=filter_bank.VARIANCE_FLOOR,

@@ -13,6 +13,7 @@ from ..config import private_paths
 from ..config.hybrid import AcousticModelConfig
 from ..config.run import DataConfig
 from ..config.stored_config import upgrade_config
+from ..features.definition import read_features
 from ..features.filter_bank import HOP_SECONDS, STACK
 from ..graphs.hmm import alignment, state_graph
 from ..graphs.hmm.alignment import Segment
@@ -147,4 +148,6 @@ def check_variables(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> 
     num_pdfs = fields["tying"].num_pdfs
     if fields["log_priors"].shape != (num_pdfs,):
         raise ValueError(f"it has {num_pdfs} states, and {fields['log_priors'].size} priors")
-    shape_checks.check(variables, shape_checks.of_acoustic_model(fields["config"], num_pdfs))
+    num_features = read_features(fields["data"]).size
+    expected = shape_checks.of_acoustic_model(fields["config"], num_pdfs, num_features)
+    shape_checks.check(variables, expected)

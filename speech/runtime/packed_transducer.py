@@ -19,6 +19,7 @@ from ..config import packed_language_model, private_paths, stored_paths
 from ..config.language_model import LanguageModelConfig
 from ..config.packed_recognizer import FORMATS, REMEDY, read_header
 from ..config.transducer import TransducerConfig
+from ..features.definition import read_features
 from ..graphs import spelling
 from ..text import Vocabulary
 from . import description, shape_checks, trunk
@@ -58,9 +59,9 @@ def read(
     trunk_name = stored_paths.find_trunk(local_config, path).model.trunk
     trunk.check(path, trunk_name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
-        trunk_size = None if trunk_name is None else trunk.find(trunk_name).size
+        size = (read_features(config.data) if trunk_name is None else trunk.find(trunk_name)).size
         shape_checks.check(
-            variables, shape_checks.of_transducer(config.model, len(vocabulary), trunk_size)
+            variables, shape_checks.of_transducer(config.model, len(vocabulary), size)
         )
     layers = read_layers(path, "recognizer", header, config.quantize, variables)
     with packed_file.refuse_damage(path, "recognizer"):

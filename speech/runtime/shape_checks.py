@@ -17,7 +17,7 @@ from ..hub.whisper_constants import SIZES
 
 Shapes = Iterator[tuple[str, tuple[int, ...]]]
 
-_FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
+_MELS = 80  # of a frame, for Whisper
 
 
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
@@ -44,14 +44,13 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
             raise ValueError(f"the header has no place for {path} of the shape {shape}")
 
 
-def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None) -> Shapes:
+def of_transducer(config: TransducerConfig, labels: int, num_features: int) -> Shapes:
     """Yields the name and shape of each parameter that a transducer needs for decoding.
 
-    `labels` counts the blank too. `trunk_size` is the output size of a frozen encoder that computes
-    the features, or None for log-mel features.
+    `labels` counts the blank too. `num_features` is the size of a frame of the encoder's input.
     """
     # Time reduction concatenates pairs of frames, which doubles the next layer's inputs.
-    inputs = (trunk_size or _FEATURES) * (2 if 0 in config.reduce_after else 1)
+    inputs = num_features * (2 if 0 in config.reduce_after else 1)
     directions = 2 if config.bidirectional else 1
     for layer in range(1, config.encoder_layers + 1):
         yield from _lstm(f"encoder_{layer}", inputs, config.encoder_size, directions)
@@ -74,14 +73,17 @@ def of_language_model(config: LanguageModelConfig, labels: int) -> Shapes:
     yield from _dense("output", config.size, labels)
 
 
-def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int) -> Shapes:
-    """The names and shapes of a hybrid's parameters, with an LSTM or a Whisper encoder."""
+def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int, num_features: int) -> Shapes:
+    """The names and shapes of a hybrid's parameters, with an LSTM or a Whisper encoder.
+
+    `num_features` is the size of a frame of an LSTM's input.
+    """
     if config.encoder != "lstm":
         yield from _whisper(*SIZES[config.encoder], num_pdfs)  # (layers, hidden size)
         return
     for layer in range(1, config.layers + 1):
         # A step reads `frames_per_step` frames side by side; each layer has two directions.
-        inputs = config.frames_per_step * _FEATURES if layer == 1 else 2 * config.size
+        inputs = config.frames_per_step * num_features if layer == 1 else 2 * config.size
         yield from _lstm(f"encoder_{layer}", inputs, config.size, 2)
     yield from _dense("bottleneck", 2 * config.size, config.frames_per_step * config.bottleneck)
     # The bottleneck's output is split into frames again, and each scores all tied HMM states.

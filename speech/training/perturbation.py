@@ -15,6 +15,7 @@ import jax.numpy as jnp
 
 from ..config.run import LabelNoiseConfig, LengthPerturbationConfig, SpeechConfig
 from ..features.augmentation import sequence_noise, spec_augment
+from ..features.definition import read_features
 from ..features.filter_bank import STACK
 from ..features.front_end import KALDI, FrontEnd, batch_inputs, for_batch
 from ..features.length_perturbation import drop_and_insert, length_perturb, lost_share
@@ -65,14 +66,14 @@ def augmented_features(
             # The paper inserts zeros into normalized features. Here, that is the mean frame.
             num_frames = jnp.maximum(jnp.sum(paddings == 0, axis=1), 1)[:, None, None]
             mean = jnp.sum(log_mel, axis=1, keepdims=True) / num_frames  # padded frames are zero
-            reduction = STACK * config.model.reduction
+            reduction = read_features(config.data).stride * config.model.reduction
             centered, paddings = change_length(log_mel - mean, paddings, reduction)
             log_mel = centered + mean
         if noise["probability"]:
             log_mel = sequence_noise(noise_key, log_mel, paddings, **noise)
         log_mel = front_end.normalize(config.data, log_mel, paddings)
         log_mel = spec_augment(key, log_mel, paddings, **masks)
-        inputs, paddings = front_end.assemble(log_mel, paddings)
+        inputs, paddings = front_end.assemble(config.data, log_mel, paddings)
     if length.probability and not is_length_first:
         return change_length(inputs, paddings, config.model.reduction)
     return inputs, paddings

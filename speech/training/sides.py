@@ -19,17 +19,19 @@ from ..corpora.corpus import Corpus
 from ..features import mel
 
 _FILE = "side-moments.npy"  # in the folder of the prepared recordings
-_log_mel = jax.jit(mel.log_mel, static_argnums=1)
+_log_mel = jax.jit(mel.log_mel, static_argnums=1, static_argnames="num_filters")
 
 
-def with_moments(corpus: Corpus) -> Corpus:
+def with_moments(corpus: Corpus, num_filters: int) -> Corpus:
     """Gives the splits of a prepared corpus their `moments`; the first call reads all of it."""
     assert corpus.prepared is not None
     path = corpus.prepared / _FILE
     try:
         moments = np.load(path)
     except (OSError, ValueError, EOFError):
-        moments = _measure(corpus)
+        moments = None
+    if moments is None or moments.shape[-1] != num_filters:
+        moments = _measure(corpus, num_filters)
         # The folder may be one that others prepared.
         with contextlib.suppress(OSError):
             records.make_folder(corpus.prepared)
@@ -42,14 +44,15 @@ def with_moments(corpus: Corpus) -> Corpus:
     return dataclasses.replace(corpus, train=train, dev=dev, test=test)
 
 
-def _measure(corpus: Corpus) -> np.ndarray:
+def _measure(corpus: Corpus, num_filters: int) -> np.ndarray:
     """Returns [sides, 2, filters]: the means and variances of log-mel energies."""
     utterances, rate = corpus.as_test().test, corpus.sample_rate
     sums: dict[int, np.ndarray] = {}  # [3, filters]: of the powers 0, 1 and 2
     with Amount(len(utterances), "recordings measured", console=runner.console()) as amount:
         for utterance in utterances:
             waveform, paddings = waveform_batches.stack([utterance.waveform], rate)
-            features, padded = jax.device_get(_log_mel(waveform, rate, waveform_paddings=paddings))
+            energies = _log_mel(waveform, rate, waveform_paddings=paddings, num_filters=num_filters)
+            features, padded = jax.device_get(energies)
             frames, side = features[padded == 0].astype(np.float64), corpus.sides[utterance.name]
             sums[side] = sums.get(side, 0) + np.stack([(frames**n).sum(axis=0) for n in range(3)])
             amount.advance(1)

@@ -41,7 +41,8 @@ SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentenc
 def load_corpus(config: SpeechConfig) -> Corpus:
     """Opens `data.corpus`, ``prompts`` or a manifest; raises `ValueError` if it cannot be read."""
     data = open_data(config.data)
-    return sides.with_moments(data) if config.data.normalization == "side" else data
+    is_by_side = config.data.normalization == "side"
+    return sides.with_moments(data, config.data.num_filters) if is_by_side else data
 
 
 def check_sides(config: SpeechConfig) -> None:

@@ -13,12 +13,12 @@ from ..config.presets import CONFIGS
 from ..config.run import DataConfig, SpeechConfig
 from ..config.stored_config import upgrade_config
 from ..config.transducer import TransducerConfig
+from ..features import definition
 from ..text import Vocabulary
 from . import training_data
 
 REGULARIZATION = {"dropout", "embedding_dropout", "dropconnect"}
 SIZES = [f.name for f in dataclasses.fields(TransducerConfig) if f.name not in REGULARIZATION]
-FEATURES = ("sample_rate", "normalization")
 
 
 class Trained(Protocol):
@@ -102,7 +102,7 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
     asked: dict[str, tuple[Any, Any, str]] = {}
     if not any(_sizes(config.model) == _sizes(model) for model in presets):
         asked = {f"model.{name}": (config.model, source.model, name) for name in SIZES}
-    for name in FEATURES:
+    for name in definition.FIELDS:
         if getattr(config.data, name) != getattr(DataConfig(), name):
             asked[f"data.{name}"] = config.data, source.data, name
     different = {
@@ -118,7 +118,7 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
             "or train without `--model`."
         )
     model = dataclasses.replace(config.model, **_sizes(source.model))
-    kept = {name: getattr(source.data, name) for name in FEATURES}
+    kept = {name: getattr(source.data, name) for name in definition.FIELDS}
     data = dataclasses.replace(config.data, letters=letters, **kept)
     return dataclasses.replace(config, model=model, data=data)
 

@@ -18,7 +18,10 @@ from gossamer.core.models import hub
 with tarfile.open(Path(__file__).with_name("guides.tar.xz")) as archive:
     SCRIPTS = {member.name: archive.extractfile(member).read().decode() for member in archive}
 
-UPGRADE_STEPS: dict[str, dict[str, str]] = {}
+_STATED_FEATURES = {
+    'speech.open_data("prompts")': 'speech.open_data("prompts", features=speech.Features())'
+}
+UPGRADE_STEPS = {"docs/hybrid.md": _STATED_FEATURES, "docs/rnnt.md": _STATED_FEATURES}
 """For each page, the text that the changelog tells users to replace, and its replacement."""
 
 IN_CI = "docs/gossip.md", "docs/training.md"

@@ -56,7 +56,7 @@ def test_a_record_holds_out_the_same_rows_of_an_edited_manifest(model, expected)
 
 def test_a_model_that_is_saved_again_loses_its_speakers_and_keeps_its_recordings(expected):
     stored = speech.load_trainable("alone.safetensors")
-    corpus = speech.open_data("meeting.tsv", vocabulary=stored.vocabulary)
+    corpus = speech.open_data("meeting.tsv", vocabulary=stored.vocabulary, features=stored.features)
     speech.save("again.safetensors", stored.model, stored.variables, corpus)
     for file, has_speakers in ("alone.safetensors", True), ("again.safetensors", False):
         assert ("trained_speakers" in packed_file.read_header(file)["config"]) == has_speakers

@@ -79,7 +79,8 @@ class WithBatchMaximum(nn.Module):
 def test_no_recording_affects_another_through_a_users_module(tmp_path):
     module, inputs = WithBatchMaximum(), (jnp.ones((1, 8, 240)), jnp.zeros((1, 8)))
     variables = jax.jit(module.init)(jax.random.key(0), *inputs)
-    speech.save(tmp_path / "mine", module, variables, speech.open_data("prompts"))
+    corpus = speech.open_data("prompts", features=speech.Features())
+    speech.save(tmp_path / "mine", module, variables, corpus)
     assert_finds_the_same_alone(speech.load(tmp_path / "mine", module=module, beam=3, vad=False), 3)
 
 

@@ -64,7 +64,7 @@ RECIPES = {
 
 @pytest.fixture(scope="module")
 def corpus():
-    return speech.open_data("prompts")
+    return speech.open_data("prompts", features=speech.Features())
 
 
 def start(in_float, inputs, **recipe):

@@ -22,7 +22,7 @@ SAID = "please enter your password followed by the pound key"
 
 @pytest.fixture(scope="module")
 def corpus():
-    whole = speech.open_data("prompts")
+    whole = speech.open_data("prompts", features=speech.Features())
     first = whole.test.texts.index(SAID)
     return dataclasses.replace(whole, train=whole.test[first : first + 1])
 

@@ -8,7 +8,7 @@ idle. Here a batch takes three calls, and gives the same transcripts:
 A compilation takes seconds on a GPU, so there are few shapes. A recording is padded to a length
 that depends on its own alone, and a batch to a number of rows that depends on that length alone.
 The search ends with the longest recording of its batch, however far that is padded. So it has
-fewer shapes than the encoder: one for up to 12.8 s, or for more if the encoder subsamples.
+fewer shapes than the encoder: one for up to 640 encoder frames, which is 12.8 s at 20 ms.
 """
 
 import dataclasses
@@ -24,6 +24,7 @@ from ...config.run import DataConfig
 from ...decoding.best_labels import BestLabels
 from ...decoding.fusion import FusedModels
 from ...features import filter_bank, front_end
+from ...features.definition import read_features
 from ...pipeline import transducer
 from ...pipeline.engine import Engine, Piece, Result
 from ...runtime.transcriber.numpy_front_end import FrontEnd
@@ -44,7 +45,7 @@ class _Rows(NamedTuple):
 _ACCELERATOR_ROWS = _Rows(encoder=64, search=64)
 _CPU_ROWS = _Rows(encoder=8, search=16)
 # Batches of longer recordings have fewer rows, which bounds the memory.
-_SHORT_FEATURE_FRAMES = 640  # 12.8 s
+_SHORT_FEATURE_FRAMES = 640  # 12.8 s of the default features
 _SHORT_ENCODER_FRAMES = 2560
 _SEARCH_FRAMES, _SEARCH_GROWTH = 640, 4  # the search's shapes: 640 encoder frames, 2,560, ...
 
@@ -86,7 +87,7 @@ def extract_features(data: DataConfig, batch: dict[str, Any]) -> tuple[jax.Array
 def _encode(model: LoadedModule, pieces: Sequence[Piece], max_rows: int) -> list[np.ndarray]:
     """Returns the encoder vectors ``[frames, E]`` of each piece."""
     window, hop = filter_bank.frame_size(model.data.sample_rate)
-    samples_per_frame = filter_bank.STACK * hop
+    samples_per_frame = read_features(model.data).stride * hop
     # The number of feature frames of each piece. One without a whole window has none.
     lengths = [max(0, 1 + (len(x.waveform) - window) // samples_per_frame) for x in pieces]
     widths = {index: pad_length(length) for index, length in enumerate(lengths) if length}

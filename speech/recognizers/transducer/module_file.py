@@ -23,6 +23,7 @@ from ....core.replicas.copies import average_copies
 from ...config import packed_module
 from ...config.packed_module import Description
 from ...config.run import DataConfig
+from ...features.definition import read_features
 from ...text import Vocabulary
 from . import module_transducer
 from .module_transducer import METHODS, Apply, LoadedModule
@@ -48,11 +49,12 @@ def save(
     """
     _check_methods(model, "model")
     packed = _pack(model, variables)
+    num_features = read_features(data).size
     remedy = (
         "Pass the variables of one replica (see `gossamer.average`) and the corpus of the "
-        "training, for a model that reads the default features of `features.extract`"
+        f"training, whose `features` have the size {num_features}"
     )
-    used = _find_used_weights(packed, vocabulary, "`model` cannot decode", remedy)
+    used = _find_used_weights(packed, num_features, vocabulary, "`model` cannot decode", remedy)
     description = Description(type(model).__name__, data, vocabulary, used)
     with whole_file.draft(path) as draft:
         packed.save(draft)
@@ -73,7 +75,8 @@ def load(path: str | os.PathLike[str], module: Any, description: Description) ->
     packed = quantization.load_pretrained(path, module)
     problem = f"{os.fspath(path)}: `module` does not fit the file"
     remedy = f"Pass a {description.class_name} with the sizes that it was saved with"
-    used = _find_used_weights(packed, description.vocabulary, problem, remedy)
+    num_features = read_features(description.data).size
+    used = _find_used_weights(packed, num_features, description.vocabulary, problem, remedy)
     # Linen ignores the weights of layers that a module lacks.
     if unused := sorted({*description.used_weights} - {*used}):
         raise ValueError(f"{problem}, since it does not use {unused[0]}. {remedy}.")
@@ -132,7 +135,7 @@ def _make_apply(packed: PretrainedNetwork) -> Apply:
 
 
 def _find_used_weights(
-    packed: PretrainedNetwork, vocabulary: Vocabulary, problem: str, remedy: str
+    packed: PretrainedNetwork, num_features: int, vocabulary: Vocabulary, problem: str, remedy: str
 ) -> tuple[str, ...]:
     """Traces one step of decoding, and returns the names of the weights on which it depends.
 
@@ -167,8 +170,9 @@ def _find_used_weights(
     shapes = jax.tree.map(
         lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), packed.params, is_leaf=is_stored
     )
+    inputs = module_transducer.describe_inputs(num_features)
     try:
-        jaxpr = jax.make_jaxpr(decode)(shapes, *module_transducer.describe_inputs()).jaxpr
+        jaxpr = jax.make_jaxpr(decode)(shapes, *inputs).jaxpr
     except Exception as error:  # of the user's code or of Flax, which has no common class
         cause = " ".join(str(error).split()).rstrip(".")
         raise ValueError(f"{problem} ({cause:.300}). {remedy}.") from error

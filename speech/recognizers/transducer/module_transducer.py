@@ -32,13 +32,12 @@ from ...audio import waveform_batches
 from ...config.run import DataConfig, SpeechConfig
 from ...decoding.best_labels import BestLabels, find_best_labels
 from ...decoding.fusion import FusedModels
-from ...features.filter_bank import HOP_SECONDS, STACK
-from ...features.front_end import KALDI
+from ...features.definition import read_features
 from ...runtime import description, trunk
 from ...runtime.numpy_layers import ArrayNetwork
 from ...runtime.transcriber import numpy_greedy
 from ...runtime.transcriber.networks import BatchEncoder
-from ...runtime.transcriber.numpy_front_end import Features
+from ...runtime.transcriber.numpy_front_end import Extractor
 from ...runtime.transcriber.transcriber import Transcriber
 from ...text import BLANK_ID, Vocabulary
 from .recognizer import Recognizer
@@ -47,8 +46,8 @@ METHODS = "encode", "initial_state", "predict_step", "join"
 Apply = Callable[..., Any]
 """``apply(params, *inputs, method=name)`` calls a method of the module, as Linen's `apply` does."""
 
-# Lengths are padded to this times a power of two: three shapes cover 12 s and five 51 s, and each
-# is a multiple of any subsampling up to 32.
+# Lengths are padded to this times a power of two: at 20 ms, three shapes cover 12 s and five 51 s.
+# Each is a multiple of any subsampling up to 32.
 _MIN_FRAMES = 160
 # One shape then serves greedy search, and beams up to that width.
 _MIN_ROWS = numpy_greedy.LOOKAHEAD
@@ -143,8 +142,8 @@ class Programs:
         self,
         params: Any,
         manifest: dict[str, Any],
-        front_end: Features,
-        num_features: int = KALDI.size,
+        front_end: Extractor,
+        num_features: int,
     ) -> Transcriber:
         """Builds the recognizer of some parameters.
 
@@ -175,13 +174,14 @@ class Programs:
             return _call_on_rows(self._join, params, encoded, predicted)
 
         short, long = (
-            self.encode.eval_shape(params, *describe_inputs(n * _MIN_FRAMES, num_features))[0]
+            self.encode.eval_shape(params, *describe_inputs(num_features, n * _MIN_FRAMES))[0]
             for n in (1, 2)
         )
         # In a difference of lengths, the frames that convolutions lose at the edges cancel.
         reduction = round(_MIN_FRAMES / (long.shape[1] - short.shape[1]))
+        feature_seconds = manifest["frame_seconds"] / manifest["reduction"]
         of_encoder = {
-            "frame_seconds": HOP_SECONDS * STACK * reduction,
+            "frame_seconds": feature_seconds * reduction,
             "reduction": reduction,
             "joiner_size": short.shape[-1],
             "bidirectional": True,  # `encode` takes whole utterances
@@ -211,10 +211,11 @@ class LoadedModule:
 
 
 def of_module(apply: Apply, params: Any, data: DataConfig, vocabulary: Vocabulary) -> LoadedModule:
-    """Builds the recognizer of a module that reads the default features of `features.extract`."""
+    """Builds the recognizer of a module that reads the features that `data` states."""
     programs, params = Programs(apply), jax.device_put(params)
     manifest = description.describe(SpeechConfig(data=data), vocabulary)
-    transcriber = programs.make_transcriber(params, manifest, description.front_end(data))
+    front_end, num_features = description.front_end(data), read_features(data).size
+    transcriber = programs.make_transcriber(params, manifest, front_end, num_features)
     return LoadedModule(programs, params, data, transcriber)
 
 
@@ -228,7 +229,8 @@ def of_recognizer(model: Recognizer, *, cached: bool = False) -> LoadedModule:
     params = jax.device_put(model.params)
     manifest = description.describe(config, model.vocabulary)
     if config.model.trunk is None:
-        front_end, num_features = description.front_end(config.data), KALDI.size
+        front_end = description.front_end(config.data)
+        num_features = read_features(config.data).size
     else:
         encoder = trunk.find(config.model.trunk)
         front_end, num_features = trunk.CachedTrunk(encoder) if cached else encoder, encoder.size
@@ -252,7 +254,7 @@ def pad_length(num_frames: int) -> int:
 
 
 def describe_inputs(
-    num_frames: int = _MIN_FRAMES, num_features: int = KALDI.size
+    num_features: int, num_frames: int = _MIN_FRAMES
 ) -> tuple[jax.ShapeDtypeStruct, jax.ShapeDtypeStruct]:
     """Returns the shapes of the features and the paddings that `encode` gets."""
     return (

@@ -28,6 +28,7 @@ from ...config.packed_recognizer import (
 )
 from ...config.packed_recognizer import shipped as shipped
 from ...config.run import SpeechConfig
+from ...features.definition import read_features
 from ...networks.policies import LSTM_POLICIES, with_policy
 from ...networks.transducer import Transducer
 from ...runtime import shape_checks, trunk
@@ -104,9 +105,9 @@ def load(path: str | os.PathLike, policy: Policy | None = None) -> Recognizer:
     trunk.check(path, trunk_name, header.get("trunk"))
     # `refuse_damage` reports an error in the block as a damaged file.
     with packing.refuse_damage(path, "recognizer"):
-        trunk_size = None if trunk_name is None else trunk.find(trunk_name).size
+        size = (read_features(config.data) if trunk_name is None else trunk.find(trunk_name)).size
         expected = shape_checks.of_transducer(
-            recognizer.config.model, len(recognizer.vocabulary), trunk_size
+            recognizer.config.model, len(recognizer.vocabulary), size
         )
         shape_checks.check(packing.leaves_by_name(recognizer.params), expected)
     return recognizer

@@ -1,7 +1,7 @@
 """Streaming features in NumPy, equal to those of `speech.features`.
 
 Log-mel energies, normalized by the moments of the recording, of its conversation side or of the
-frames so far, with deltas and double deltas, two frames stacked.  See `speech.features` and
+frames so far, perhaps with deltas and double deltas, and stacked.  See `speech.features` and
 `running_moments` for the formulas and their sources.
 
 *Moments* are the mean and variance of each mel filter, and a *side* is one channel of a
@@ -23,7 +23,7 @@ class Frames(Protocol):
         ...
 
 
-class Features(Protocol):
+class Extractor(Protocol):
     """A feature extractor, see `FrontEnd`."""
 
     @property
@@ -41,9 +41,10 @@ class FrontEnd(NamedTuple):
 
     analysis: np.ndarray  # [window, 2 bins], from samples to a spectrum
     filters: np.ndarray  # [bins, filters]
-    differences: np.ndarray  # [3, taps], of the features and their differences
+    differences: np.ndarray  # [3, taps], of the features and their deltas; without deltas [1, 1]
     hop: int  # samples from frame to frame
     stack: int  # frames joined into one
+    skip: int  # frames from one stack to the next
     scale: float  # of samples
     energy_floor: float
     variance_floor: float
@@ -78,7 +79,8 @@ class FrontEnd(NamedTuple):
     def load(cls, path: str | os.PathLike) -> "FrontEnd":
         """Loads a file written by `save`."""
         with np.load(path, allow_pickle=False) as file:
-            fields: dict[str, Any] = {name: file[name] for name in cls._fields}
+            stored = {"skip": file["stack"], **file}  # Exports up to release 0.12.0 lack `skip`.
+        fields: dict[str, Any] = {name: stored[name] for name in cls._fields}
         return cls(**{name: x if x.ndim else x.item() for name, x in fields.items()})
 
 
@@ -100,7 +102,7 @@ class FeatureStream:
         self._squares = np.full(size, front_end.prior_frames * front_end.prior_variance)
         self._known = np.zeros((0, size), np.float32)  # normalized frames that deltas still need
         # Frames with their deltas and double deltas, too few to be stacked yet.
-        self._waiting = np.zeros((0, 3 * size), np.float32)
+        self._waiting = np.zeros((0, len(front_end.differences) * size), np.float32)
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
         """Consumes the next samples.
@@ -128,7 +130,7 @@ class FeatureStream:
         that many frames, and `_known` buffers those that the next call needs. At the ends of the
         recording, its first and last frame are repeated.
         """
-        time_filters = self._front_end.differences  # [3, taps]: identity, delta, double delta
+        time_filters = self._front_end.differences  # [3, taps]: identity, and any deltas
         context = time_filters.shape[1] // 2
         if len(frames) and not len(self._known):  # the start of the recording
             frames = np.concatenate([np.repeat(frames[:1], context, axis=0), frames])
@@ -142,22 +144,24 @@ class FeatureStream:
         shifted = [buffered[tap : tap + num_ready] for tap in range(2 * context + 1)]
         windows = np.stack(shifted, axis=2)  # [frames, filters, taps]
         with_deltas = np.moveaxis(windows @ time_filters.T, 2, 1)  # [frames, 3, filters]
-        return with_deltas.reshape(num_ready, 3 * buffered.shape[1])
+        return with_deltas.reshape(num_ready, len(time_filters) * buffered.shape[1])
 
     def _stack_frames(self, frames: np.ndarray, *, is_last: bool) -> np.ndarray:
-        """Concatenates each `stack` consecutive frames into one, to lower the frame rate.
+        """Concatenates `stack` consecutive frames into one, starting at every `skip`-th frame.
 
-        With a stack of 2, ``[5, size]`` gives ``[2, 2 * size]``, and the fifth frame waits for the
+        With both at 2, ``[5, size]`` gives ``[2, 2 * size]``, and the fifth frame waits for the
         next call. At the end of the recording, zeros complete its stack instead.
         """
-        stack, size = self._front_end.stack, frames.shape[1]
+        stack, skip = self._front_end.stack, self._front_end.skip
+        span = max(stack, skip)  # A stack also waits for the frames that are skipped after it.
         frames = np.concatenate([self._waiting, frames])
         if is_last:
-            num_missing = -len(frames) % stack
-            frames = np.pad(frames, ((0, num_missing), (0, 0)))
-        num_stacks = len(frames) // stack
-        self._waiting = frames[num_stacks * stack :]
-        return frames[: num_stacks * stack].reshape(num_stacks, stack * size)
+            frames = np.pad(frames, ((0, span - 1), (0, 0)))
+        num_stacks = max(0, 1 + (len(frames) - span) // skip)
+        num_consumed = num_stacks * skip
+        self._waiting = frames[:0] if is_last else frames[num_consumed:]
+        parts = [frames[offset : offset + num_consumed : skip] for offset in range(stack)]
+        return np.concatenate(parts, axis=1)
 
     def log_mel(self, samples: np.ndarray) -> np.ndarray:
         """Consumes samples; returns the log-mel energies ``[frames, filters]`` of complete windows.

@@ -23,7 +23,7 @@ from ...transcript import Transcript, Word, join_pieces, join_words
 from . import folder, forced
 from .networks import BatchEncoder, Network, Runnable, StepNetwork
 from .numpy_beam import BeamSearch
-from .numpy_front_end import Features, FeatureStream, FrontEnd
+from .numpy_front_end import Extractor, FeatureStream, FrontEnd
 from .numpy_greedy import GreedySearch, Hypothesis
 from .scorers import Fused, TextBias
 
@@ -97,7 +97,7 @@ class Transcriber:
 
     @classmethod
     def of(
-        cls, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
+        cls, manifest: dict[str, Any], front_end: Extractor, networks: Mapping[str, Runnable]
     ) -> "Transcriber":
         """Builds a recognizer from its parts, without a folder.
 
@@ -111,7 +111,7 @@ class Transcriber:
         return transcriber
 
     def _set_parts(
-        self, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
+        self, manifest: dict[str, Any], front_end: Extractor, networks: Mapping[str, Runnable]
     ) -> None:
         """Stores the parts of a recognizer; shared by the constructor and by `of`.
 

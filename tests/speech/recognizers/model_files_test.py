@@ -33,7 +33,7 @@ def manifest(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def corpus(manifest):
-    return speech.open_data(manifest)
+    return speech.open_data(manifest, features=speech.Features())
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +57,7 @@ def floats(corpus, inputs):
 @pytest.mark.slow
 def test_the_commands_open_a_saved_model(manifest, tmp_path, capsys):
     trained, path = speech.load_trainable("prompts"), tmp_path / "mine.safetensors"
-    corpus = speech.open_data(manifest, vocabulary=trained.vocabulary)
+    corpus = speech.open_data(manifest, vocabulary=trained.vocabulary, features=trained.features)
     speech.save(path, trained.model, trained.variables, corpus)
     assert str(manifest.parent).encode() not in path.read_bytes()
 
@@ -73,11 +73,13 @@ def test_the_commands_open_a_saved_model(manifest, tmp_path, capsys):
 @pytest.mark.parametrize("policy", [None, pytest.param("int4_bac", marks=pytest.mark.slow)])
 def test_a_saved_model_returns_with_its_outputs(policy, corpus, inputs, floats, tmp_path):
     model, variables = make_model(corpus, inputs, policy) if policy else floats
-    speech.save(tmp_path / "mine", model, variables, corpus, normalization="running")
+    running = speech.Features(normalization="running")
+    speech.save(tmp_path / "mine", model, variables, dataclasses.replace(corpus, features=running))
     stored = speech.load_trainable(tmp_path / "mine")
 
     assert (stored.model, stored.vocabulary) == (model, corpus.vocabulary)
     assert (stored.sample_rate, stored.normalization) == (8000, "running")
+    assert stored.features == running
     packed = recognizer.load(tmp_path / "mine")
     expected = jax.jit(model.apply)(variables, *inputs)[0]
     found = jax.jit(packed.model.apply)(packed.params, *inputs)[0]

@@ -49,7 +49,7 @@ def config(tmp_path, monkeypatch):
 def saved(config):
     """The file of a script's model, and the number of its only test row."""
     trained = speech.load_trainable("prompts")
-    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary)
+    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary, features=trained.features)
     speech.save("model.safetensors", trained.model, trained.variables, corpus)
     return "model.safetensors", list_numbers(corpus.test)
 
@@ -117,7 +117,7 @@ def test_a_script_passes_on_the_record_of_its_origin(saved, way):
     elif way == "rebuilt":
         model, start_from = speech.Transducer(model.config, model.vocabulary_size), path
         variables = {"params": variables["params"]}
-    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary)
+    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary, features=trained.features)
     speech.save(path, model, variables, corpus, start_from=start_from)
     divided = held_out.load(recognizer.load(path).config, "calls.tsv", path)
     assert sorted(list_numbers([*divided.dev, *divided.test])) == [8, 9]
@@ -136,7 +136,9 @@ def test_a_model_file_is_the_same_whoever_spoke(config):
     trained, headers = speech.load_trainable("prompts"), []
     for name in ("ann", "bob"):
         Path("own.tsv").write_text(f"audio\ttext\tspeaker\n0.wav\tyes\tx\n1.wav\tyes\t{name}\n")
-        corpus = speech.open_data("own.tsv", vocabulary=trained.vocabulary)
+        corpus = speech.open_data(
+            "own.tsv", vocabulary=trained.vocabulary, features=trained.features
+        )
         speech.save("model.safetensors", trained.model, trained.variables, corpus)
         headers.append(packed_file.read_header("model.safetensors"))  # with the file's checksum
     assert headers[0] == headers[1]
@@ -156,7 +158,7 @@ def test_only_the_run_folder_knows_a_speaker_by_name(saved, config):
 @pytest.mark.release
 def test_the_record_of_millions_of_recordings_is_saved(config):
     trained = speech.load_trainable("prompts")
-    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary)
+    corpus = speech.open_data("calls.tsv", vocabulary=trained.vocabulary, features=trained.features)
     (run,) = json.loads(corpus.data_config.learned)
     run["recordings"]["train"] += ["0123456789abcdef"] * 5_000_000  # more than a header holds
     corpus = replace(corpus, data_config=replace(corpus.data_config, learned=json.dumps([run])))

@@ -173,7 +173,7 @@ def test_a_users_module_takes_few_calls_and_shapes_on_a_cpu(make_recognizer, noi
         return original(model, *arguments)
 
     traced, calls, original = [], collections.Counter(), batched_engine.make_engine
-    made, corpus = make_recognizer(), speech.open_data("prompts")
+    made, corpus = make_recognizer(), speech.open_data("prompts", features=speech.Features())
     module = Mine(made.config.model, len(made.vocabulary))
     data = dataclasses.replace(corpus, vocabulary=made.vocabulary)
     # Our own file holds half precision.

@@ -96,7 +96,7 @@ def make_nnx(nnx, seed, size=SIZE):
 
 @pytest.fixture(scope="module")
 def corpus():
-    return speech.open_data("prompts")
+    return speech.open_data("prompts", features=speech.Features())
 
 
 @pytest.fixture(scope="module")
