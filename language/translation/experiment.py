@@ -69,7 +69,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
     data_paths.note(folder, config.data.name, config.data.targets)
     runner.write_once(lambda: held_out.record(folder, text))
     tokenizer = find_vocabulary(config, text, folder)
-    model = Transformer(config.network.sizes, len(tokenizer), config.precision)
+    model = Transformer(config.network.sizes, len(tokenizer), dtype=config.precision)
     encoded = batches.encode(text.train, tokenizer, config.data.max_length)
     if len(encoded) < len(text.train) and processes.is_first():
         show(

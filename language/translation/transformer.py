@@ -13,6 +13,7 @@ References:
     A. Vaswani et al., "Attention Is All You Need", 2017, arXiv:1706.03762 (sections 3.1 to 3.5).
 """
 
+import dataclasses
 from typing import NamedTuple
 
 import flax.linen as nn
@@ -117,7 +118,7 @@ class Transformer(nn.Module):
 
     config: TransformerConfig  # sizes and regularization
     vocabulary_size: int  # number of tokens of both languages together
-    dtype: DTypeLike | None = None
+    dtype: DTypeLike | None = dataclasses.field(default=None, kw_only=True)
 
     def setup(self):
         """See `flax.linen.Module.setup`."""

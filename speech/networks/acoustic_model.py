@@ -68,7 +68,7 @@ class AcousticModel(nn.Module):
     config: AcousticModelConfig
     num_pdfs: int
     policy: Policy | None = None
-    dtype: DTypeLike | None = None
+    dtype: DTypeLike | None = dataclasses.field(default=None, kw_only=True)
     learned: str = dataclasses.field(default="", compare=False, repr=False, kw_only=True)
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES

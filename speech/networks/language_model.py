@@ -15,6 +15,7 @@ References:
     transducers via end-to-end 4-bit quantization, 2022, arXiv:2206.07882.
 """
 
+import dataclasses
 from collections.abc import Mapping
 from typing import ClassVar
 
@@ -62,7 +63,7 @@ class LanguageModel(nn.Module):
     config: LanguageModelConfig
     vocabulary_size: int
     policy: Policy | None = None
-    dtype: DTypeLike | None = None
+    dtype: DTypeLike | None = dataclasses.field(default=None, kw_only=True)
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES
     """The policies that `quantize` accepts by name, which the layers apply themselves."""

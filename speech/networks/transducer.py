@@ -78,7 +78,7 @@ class Transducer(nn.Module):
     config: TransducerConfig
     vocabulary_size: int
     policy: Policy | None = None
-    dtype: DTypeLike | None = None
+    dtype: DTypeLike | None = dataclasses.field(default=None, kw_only=True)
     learned: str = dataclasses.field(default="", compare=False, repr=False, kw_only=True)
 
     named_policies: ClassVar[Mapping[str, Policy]] = LSTM_POLICIES

@@ -1,5 +1,7 @@
 """The speech models in mixed precision, against the same models in float32."""
 
+import inspect
+
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -131,3 +133,11 @@ def test_a_transducer_in_bfloat16_steps_as_it_predicts_and_decodes():
 def test_an_integer_dtype_is_refused():
     with pytest.raises(ValueError, match=r"`dtype` must be a floating-point.*int8.*quantize"):
         jax.eval_shape(speech.Transducer(RNNT, 5, dtype=jnp.int8).init, KEY, *MODELS["RNN-T"][1])
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_the_dtype_does_not_shift_the_positional_arguments_of_flax(name):
+    model, _ = MODELS[name]
+    parameters = inspect.signature(type(model)).parameters.values()
+    positional = [x.name for x in parameters if x.kind is not x.KEYWORD_ONLY]
+    assert positional[2:] == ["policy", "parent", "name"]
