@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from ..core.guards.texts import show
 from ..speech import api
 from ..speech.corpora import learned, manifest_file
 from ..speech.corpora.records import Row
+from ..speech.pipeline.pipeline import Pipeline
 from ..speech.scoring.whisper_normalizer import normalize
 from ..speech.scoring.word_error import word_error_rate
 from ..speech.training import held_out
@@ -51,21 +53,30 @@ def _score(
     References and hypotheses both pass Whisper's normalizer. `model` is loaded with `options`, and
     `corpus` names the rows in the output. Returns the exit status, 0.
     """
-    recognizer = api.load(model, **options)
-    rate = recognizer.sample_rate
-    pairs, audio_seconds, compute_seconds = [], 0.0, 0.0
-    for row, columns in rows:
-        samples = _read_samples(row, rate)
-        start = time.perf_counter()
-        transcription = recognizer.transcribe(samples, rate)
-        compute_seconds, audio_seconds = (
-            compute_seconds + time.perf_counter() - start,
-            audio_seconds + len(samples) / rate,
-        )
+    engine = api.load(model, **options).engine.for_many_recordings()
+    pipeline = Pipeline(engine, vad=options.get("vad", True))
+    audio_seconds = reading_seconds = 0.0
+
+    def read_waveforms() -> Iterator[np.ndarray]:
+        """Reads each row when a batch needs it; the real-time factor leaves that time out."""
+        nonlocal audio_seconds, reading_seconds
+        for row, _ in rows:
+            began = time.perf_counter()
+            samples = _read_samples(row, engine.sample_rate)
+            reading_seconds += time.perf_counter() - began
+            audio_seconds += len(samples) / engine.sample_rate
+            yield samples
+
+    start = time.perf_counter()
+    results = pipeline.read_whole(read_waveforms())
+    compute_seconds = time.perf_counter() - start - reading_seconds
+    pairs = []
+    for (_, columns), result in zip(rows, results, strict=True):
         # The normalizer needs the language of the text, which is English for a translation.
-        language = columns.get("language") or options.get("language") or transcription.language
+        language = columns.get("language") or options.get("language") or result.language
         language = "en" if options.get("translate") else str(language or "en")
-        pairs.append([normalize(text, language) for text in (columns["text"], transcription.text)])
+        texts = columns["text"], result.transcripts[0].text
+        pairs.append([normalize(text, language) for text in texts])
     errors = word_error_rate(*zip(*pairs, strict=True))
     show(
         f"{corpus}: {len(rows)} recordings, {audio_seconds / 60:.1f} minutes, {errors.words} words",

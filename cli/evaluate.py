@@ -66,8 +66,8 @@ class Arguments(ModelOptions):
     split: Literal["test", "dev", "train"] = "test"
     """Split of the recordings to score. Only the test split rewrites a run's report."""
     vad: bool = True
-    """Use voice activity detection, as `gossamer transcribe` does. A transducer uses it only for
-    rows that are too long to be decoded whole."""
+    """Use voice activity detection, as `gossamer transcribe` does, for the rows that are too
+    long to be decoded whole."""
     sclite: Path | None = None
     """Folder to write references (.stm) and time-marked hypotheses (.ctm) to, for NIST's sclite.
     Also prints the error rate of each subset, such as SWB and CH in Hub5'00."""

@@ -284,8 +284,8 @@ class SpeechRecognizer:
     ) -> "WordErrorRate":
         """Transcribes a split of a corpus, and scores it against its texts.
 
-        A transducer decodes each row of up to two minutes whole, as for published error rates (30 s
-        on a frozen encoder). Longer rows, and those of other models, are cut as in `transcribe`.
+        Each row of up to two minutes is decoded whole, as for published error rates; for Whisper
+        and a transducer on its encoder, the limit is 30 s. Longer rows are cut as in `transcribe`.
 
         Case and punctuation do not count. For Parakeet and Whisper, which write numerals, use
         ``gossamer evaluate``. A transducer runs on the GPU or TPU, if JAX has one.

@@ -18,6 +18,10 @@ import numpy as np
 from ..transcript import Transcript, Word, join_pieces
 from .terminal import Follower
 
+# Published error rates are of whole utterances. This holds those of the usual corpora, such as the
+# 35 s of LibriSpeech, and keeps the attention of an encoder within a device's memory.
+MAX_ROW_SECONDS = 120.0
+
 Aligned = tuple[list[Word], list[Word]] | None
 """The words and the phones of a known text, with their times; None if the text does not fit."""
 
@@ -43,6 +47,7 @@ class Piece:
     has_speech: bool = True  # False if it is merely loud, by the voice activity detector
     pauses: Sequence[float] = ()  # s, the middle of each short pause between its speech
     moments: np.ndarray | None = None  # what `Engine.measure_side` gave for its channel
+    is_whole_row: bool = False  # of a test set; it is not cut, even to mend a bad result
 
 
 @dataclasses.dataclass(frozen=True)
@@ -89,7 +94,7 @@ class Engine:
 
     Attributes:
         sample_rate: of the audio that it takes, in Hz.
-        max_seconds: length of the longest piece that it takes.
+        max_seconds: length of the longest piece into which a recording is cut.
         transcribe: given up to `batch_size` pieces and the length of n-best lists, returns a result
             for each piece.
         batch_size: number of pieces that it decodes together.

@@ -177,7 +177,7 @@ class Pipeline:
             if len(waveform) > self._engine.max_row_seconds * self.sample_rate:
                 return self.read([waveform], moments=of_side)
             uncut = _seams.Cut(0, waveform, own_samples=len(waveform))
-            return self._read_cuts([(0, uncut)], 1, None, of_side)
+            return self._read_cuts([(0, uncut)], 1, None, of_side, is_whole_row=True)
 
         channels = self._prefetch_recordings(itertools.starmap(open_waveform, enumerate(waveforms)))
         return [join_results(list(results), self._nbest) for results in channels]
@@ -232,6 +232,8 @@ class Pipeline:
         channel: int,
         activity: voice_activity.Activity | None,
         moments: np.ndarray | None,
+        *,
+        is_whole_row: bool = False,
     ) -> Iterator[Result]:
         """Does the work of `read` on a channel's pieces, each with its utterance's first sample."""
         # Each channel gets its own context, where the engine records e.g. the detected language.
@@ -243,7 +245,7 @@ class Pipeline:
             cuts = list(cuts)
             moments = self._engine.measure_side(cut.waveform for _, cut in cuts)
         jobs = (
-            self._submit(cut, first_sample, context, activity, moments)
+            self._submit(cut, first_sample, context, activity, moments, is_whole_row)
             for first_sample, cut in cuts
         )
         # This queues the first pieces at once, where they can join another recording's batch.
@@ -397,6 +399,7 @@ class Pipeline:
         context: Context,
         activity: voice_activity.Activity | None,
         moments: np.ndarray | None = None,
+        is_whole_row: bool = False,
     ) -> _Job:
         """Queues a piece of the utterance that begins at `first_sample`.
 
@@ -406,7 +409,7 @@ class Pipeline:
         rate, waveform = self._engine.sample_rate, cut.waveform
         start = (first_sample + cut.offset) / rate
         heard = None
-        piece = Piece(waveform, context, moments=moments)
+        piece = Piece(waveform, context, moments=moments, is_whole_row=is_whole_row)
         if activity is not None:
             heard = activity.take(start, start + len(waveform) / rate)
             # In seconds from the piece's start, between each two spans of speech.
@@ -432,7 +435,8 @@ class Pipeline:
         """
         piece, result = job.piece, self._wait_for(job)
         has_speech = piece.has_speech and len(piece.waveform) > 0
-        if has_speech and self._nbest == 1:  # a second try would lose the alternatives
+        # A second try would lose the alternatives, and would cut a test set's row.
+        if has_speech and self._nbest == 1 and not piece.is_whole_row:
             result = self._retry_if_unsure(result, piece.waveform, piece.moments)
         if job.heard is not None:
             # Drops doubtful words outside speech, and decodes speech without words again.

@@ -11,14 +11,11 @@ from ..runtime.transcriber.numpy_front_end import FrontEnd
 from ..runtime.transcriber.numpy_greedy import Hypothesis
 from ..runtime.transcriber.transcriber import Search, Transcriber
 from ..transcript import join_words
-from .engine import Engine, Piece, Result
+from .engine import MAX_ROW_SECONDS, Engine, Piece, Result
 from .terminal import Follower
 
 # Pieces that are searched together. Twice as many are hardly faster, and delay the first result.
 BATCH_SIZE = 32
-# Published error rates are of whole utterances. This holds those of the usual corpora, such as the
-# 35 s of LibriSpeech, and keeps the attention of a user's encoder within a device's memory.
-_MAX_ROW_SECONDS = 120.0
 # A frozen encoder is Whisper's, which fails beyond its window: on rows of 50 s the WER doubles.
 _MAX_ROW_SECONDS_OF_WHISPER = 30.0
 
@@ -63,7 +60,7 @@ def make_engine(transcriber: Transcriber, search: Search) -> Engine:
 def find_max_row_seconds(transcriber: Transcriber) -> float:
     """Returns the length of the longest row of a test set that a transducer decodes whole."""
     has_log_mel = isinstance(transcriber.front_end, FrontEnd)
-    return _MAX_ROW_SECONDS if has_log_mel else _MAX_ROW_SECONDS_OF_WHISPER
+    return MAX_ROW_SECONDS if has_log_mel else _MAX_ROW_SECONDS_OF_WHISPER
 
 
 def make_result(

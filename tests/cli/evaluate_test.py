@@ -46,9 +46,8 @@ def evaluate(capsys, *words):
 )
 def test_the_words_are_those_of_transcribe(model, options, files, tmp_path, capsys):
     heard = {}
-    like_evaluate = ["--no-vad"] if model == "prompts" else options  # a transducer's rows are whole
-    for path in files["dev"]:
-        assert main(["transcribe", "--model", model, *like_evaluate, str(path)]) == 0
+    for path in files["dev"]:  # Rows are decoded whole, with or without the option.
+        assert main(["transcribe", "--model", model, "--no-vad", str(path)]) == 0
         heard[path] = " ".join(capsys.readouterr().out.split())
     data = "--data", write_manifest(tmp_path, files, heard)
     errors, told = evaluate(capsys, model, *data, "--split", "dev", *options)

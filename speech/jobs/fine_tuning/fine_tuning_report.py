@@ -38,7 +38,7 @@ def transcribe(
     bits: Literal[4, 8, 32] = 4,
     language: str | None = None,
 ) -> list[Result]:
-    """Transcribes recordings as `gossamer transcribe` does; only Whisper is told the language."""
+    """Transcribes recordings as `gossamer evaluate` does; only Whisper is told the language."""
     family = families.find(model)
     options = {"bits": bits} | ({"language": language} if "language" in family.options else {})
     engine = family.open(model, "auto", options)

@@ -8,7 +8,7 @@ import numpy as np
 
 from ...config import hybrid_folder
 from ...decoding.options import GraphOptions
-from ...pipeline.engine import Aligned, Engine, Piece, Result
+from ...pipeline.engine import MAX_ROW_SECONDS, Aligned, Engine, Piece, Result
 from .record import Family, Model, name_options, pop_bias
 
 if TYPE_CHECKING:
@@ -68,6 +68,7 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
         prepare=open_search,
         align=align,
         takes_words=True,
+        max_row_seconds=MAX_ROW_SECONDS,
     )
 
 

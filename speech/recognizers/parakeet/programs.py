@@ -25,6 +25,7 @@ FRAME_SAMPLES = network.SUBSAMPLING * mel.HOP
 # Recordings are padded to one of these numbers of frames, since each is compiled once. Padding
 # costs little: native products skip it.
 WINDOWS = (32, 64, 96, 128, 192, 256, 320, 384)
+_ROW_WINDOWS = (512, 768, 1024, 1536)  # only for the whole rows of a test set, up to two minutes
 _CHUNK = 32  # frames that are subsampled at once; their largest activation takes 8 MB
 
 # All that tracing a program runs.
@@ -61,11 +62,8 @@ class ParakeetPrograms:
         self._decoder, self._joint = part("decoder."), part("joint.")
         self._blocks = [*map(compiled.Weights, network.split_blocks(params))]
 
-        def encode_distances(block: Any) -> jax.Array:
-            return network.encode_distances(block, WINDOWS[-1])
-
         # No recording changes these, and those of the longest window serve all shorter ones.
-        self._distance_keys = [self._programs.run(encode_distances, x, ()) for x in self._blocks]
+        self._distance_keys = [self._encode_distances(x, WINDOWS[-1]) for x in self._blocks]
 
         size = params["decoder.embedding.weight"].shape[1]
         # The state of each layer has two parts.
@@ -77,7 +75,7 @@ class ParakeetPrograms:
         self.joiner = ArrayNetwork({"encoded": vectors, "predicted": vectors}, {}, self._join)
 
     def encode(self, waveforms: Sequence[np.ndarray], window: int) -> list[np.ndarray]:
-        """Encodes recordings that fit one of `WINDOWS` as a batch, each to ``[frames, size]``."""
+        """Encodes recordings of one `find_window` as a batch, each to ``[frames, size]``."""
         x, valid = self.run_lower_blocks(self.extract(waveforms), window, len(self._blocks))
         return self.run_upper_blocks(x, valid, len(self._blocks))
 
@@ -116,8 +114,16 @@ class ParakeetPrograms:
 
     def _run_blocks(self, x: Any, valid: np.ndarray, which: slice) -> Any:
         for block, keys in zip(self._blocks[which], self._distance_keys[which], strict=True):
+            if valid.shape[1] > WINDOWS[-1]:  # Such keys are too large and too rare to keep.
+                keys = self._encode_distances(block, valid.shape[1])
             x = self._programs.run(network.apply_block, block, valid.shape, x, valid, keys)
         return x
+
+    def _encode_distances(self, block: compiled.Weights, window: int) -> jax.Array:
+        def encode_distances(params: Any) -> jax.Array:
+            return network.encode_distances(params, window)
+
+        return self._programs.run(encode_distances, block, window)
 
     def _extract(self, waveform: np.ndarray) -> np.ndarray:
         samples = np.asarray(waveform, np.float32)[None]
@@ -187,7 +193,8 @@ class ParakeetPrograms:
 
 def find_window(num_samples: int) -> int:
     """Finds the number of frames to which a recording is padded."""
-    return next(frames for frames in WINDOWS if frames * FRAME_SAMPLES >= num_samples)
+    windows = WINDOWS + _ROW_WINDOWS
+    return next(frames for frames in windows if frames * FRAME_SAMPLES >= num_samples)
 
 
 def _round_up(rows: int) -> int:

@@ -29,7 +29,7 @@ from ...config import default_model
 from ...decoding import biasing
 from ...decoding.biasing import Bias
 from ...decoding.options import ParakeetOptions
-from ...pipeline.engine import Engine, Piece, Result
+from ...pipeline.engine import MAX_ROW_SECONDS, Engine, Piece, Result
 from ...runtime.transcriber.networks import StepNetwork
 from ...runtime.transcriber.numpy_beam import BeamSearch
 from ...runtime.transcriber.numpy_greedy import GreedySearch
@@ -40,7 +40,7 @@ from .checkpoint import open_checkpoint
 from .mel import RATE
 from .programs import FRAME_SAMPLES, ParakeetPrograms, find_window
 
-MAX_SECONDS = 30.0  # of a piece
+MAX_SECONDS = 30.0  # of a piece of a recording
 _FRAME_SECONDS = FRAME_SAMPLES / RATE
 _ACCELERATOR_BATCH = 16  # pieces; a CPU is busy with the frames of one
 _KEPT_BIASES = 16  # of recordings that bring their own hotwords, and are decoded by turns
@@ -113,6 +113,7 @@ class Parakeet:
             overlap_seconds=_OVERLAP_SECONDS,
             sure_confidence=_SURE_CONFIDENCE,
             review=_warn_if_unsure,
+            max_row_seconds=MAX_ROW_SECONDS,
         )
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:

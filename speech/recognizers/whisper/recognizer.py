@@ -9,6 +9,8 @@ decoded again:
     mixed      a part sounds like another language       cut at the pause where the language changes
     refrain    a phrase comes again and again            cut at all pauses, so that each is counted
 
+The row of a test set is never cut, as in published error rates.
+
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
         arXiv:2212.04356.
@@ -150,6 +152,7 @@ class Whisper:
             translates=bool(self._tokens.languages),
             takes_words=True,
             overlap_seconds=_OVERLAP_SECONDS,
+            max_row_seconds=FULL_WINDOW * FRAME_SECONDS,
         )
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
@@ -203,7 +206,9 @@ class Whisper:
         if attempt.has_refrain and at_pauses:
             return self._decode_parts(piece, at_pauses, nbest)
 
-        split_at_once = attempt.is_broken and seconds > _SPLIT_AT_ONCE_SECONDS
+        # A test set's row has no known pauses, so only these two rules could cut it.
+        may_split = not piece.is_whole_row and seconds > _MIN_SPLIT_SECONDS
+        split_at_once = attempt.is_broken and may_split and seconds > _SPLIT_AT_ONCE_SECONDS
         is_expected = not (piece.has_speech or attempt.is_broken)  # music gives a doubtful text
         if (
             attempt.is_doubtful
@@ -212,7 +217,7 @@ class Whisper:
         ):
             window = self._encode(piece, FULL_WINDOW)
             (attempt,) = self._attempt([window])
-        if attempt.is_broken and seconds > _MIN_SPLIT_SECONDS:
+        if attempt.is_broken and may_split:
             cut = pauses.cut(piece.waveform, RATE, max_seconds=_MAX_FIRST_HALF * seconds)[1]
             return self._decode_parts(piece, at_pauses or [(cut / RATE, None)], nbest)
         return attempt.result

@@ -2,11 +2,16 @@ import dataclasses
 
 import numpy as np
 import pytest
+import soundfile
 
 from gossamer import speech
+from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import Utterance, Utterances
 from gossamer.speech.jobs import evaluation
 from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.recognizers.parakeet.programs import ParakeetPrograms
+from gossamer.speech.recognizers.whisper.recognizer import Whisper
+from gossamer.speech.runtime.packed_hybrid import PackedHybrid
 from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 from gossamer.speech.transcript import Transcript
 
@@ -126,3 +131,48 @@ def test_a_transducer_gets_rows_whole_up_to_a_limit(
     (pieces,) = batches
     assert max(pieces) <= longest_piece
     assert sum(pieces) == pytest.approx(limit + 1)
+
+
+@pytest.mark.release
+@pytest.mark.filterwarnings("ignore:Parakeet is unsure")
+@pytest.mark.parametrize(("family", "limit"), [("hybrid", 120), ("parakeet", 120), ("whisper", 30)])
+def test_other_families_get_rows_whole_up_to_a_limit(family, limit, request, prompt, monkeypatch):
+    """The miniatures have random weights, whose doubtful results `transcribe` would cut up."""
+    if family == "hybrid":
+        recognizer = speech.load("hybrid")
+        watched = PackedHybrid, "_run_lstm", lambda waveform: waveform
+    elif family == "parakeet":
+        recognizer = speech.load(request.getfixturevalue("parakeets")["tdt"], bits=32, beam=1)
+        watched = ParakeetPrograms, "_extract", lambda waveform: waveform
+    else:
+        recognizer = speech.load(request.getfixturevalue("miniature"), bits=32)
+        watched = Whisper, "_encode", lambda piece, frames: piece.waveform
+    owner, name, get_waveform = watched
+    encode, heard = getattr(owner, name), set()
+
+    def watch(self, *arguments):
+        heard.add(len(get_waveform(*arguments)) / recognizer.sample_rate)
+        return encode(self, *arguments)
+
+    monkeypatch.setattr(owner, name, watch)
+    with_pause = np.pad(prompt("agent-pass"), (0, 3 * 8000))  # at which the detector would cut
+    rows = [Utterance(str(x), "text", np.resize(with_pause, x * 8000), 8000) for x in (15, limit)]
+    recognizer.evaluate(rows)
+    assert heard == {15, limit}
+    assert recognizer.engine.max_row_seconds == limit
+
+
+@pytest.mark.release
+def test_the_command_gives_whisper_whole_rows_in_batches(miniature, prompt, tmp_path, monkeypatch):
+    def transcribe(whisper, pieces, nbest):
+        batches.append([len(piece.waveform) / 16_000 for piece in pieces])
+        return [Result([Transcript("Hello!", [], 0.0)], [])] * len(pieces)
+
+    batches = []
+    monkeypatch.setattr(Whisper, "transcribe", transcribe)
+    with_pause = np.pad(prompt("agent-pass"), (0, 3 * 8000))  # at which the detector would cut
+    for seconds in 15, 30:
+        soundfile.write(tmp_path / f"{seconds}.wav", np.resize(with_pause, seconds * 8000), 8000)
+    (tmp_path / "rows.tsv").write_text("audio\ttext\n15.wav\thello\n30.wav\thello\n")
+    assert main(["evaluate", str(miniature), "--bits=32", f"--data={tmp_path}/rows.tsv"]) == 0
+    assert batches == [[15, 30]]

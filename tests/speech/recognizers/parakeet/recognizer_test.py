@@ -55,6 +55,8 @@ def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path
     np.testing.assert_allclose(whole, by_transformers["tdt/encoded"], atol=1e-3)
     np.testing.assert_allclose(short, programs.encode([waveform[:3000]], 32)[0], atol=1e-4)
     assert (len(short), len(none)) == (3, 0)
+    (in_long_window,) = programs.encode([waveform], 512)  # as the row of a test set may need
+    np.testing.assert_allclose(in_long_window, by_transformers["tdt/encoded"], atol=1e-3)
 
 
 @pytest.mark.slow
