@@ -498,7 +498,7 @@ def open_prepared(
 ) -> Corpus:
     """Opens prepared recordings, and warns of those that were left out, and of `skipped` lines."""
     skipped = [*skipped, *prepared.skipped]
-    splits = dict.fromkeys(records.SPLITS, Utterances.of(()))
+    splits: dict[str, Utterances] = dict.fromkeys(records.SPLITS, Utterances.of(()))
     for split, waveforms in prepared.open().items():
         listed = prepared.splits[split]
         reader = _Stored(listed, waveforms, sample_rate)

@@ -36,6 +36,26 @@ def test_a_run_finds_its_prepared_data(run, expected):
     assert set(Path("cache").rglob("*")) == prepared
 
 
+def test_a_script_finds_the_prepared_data_too_and_is_told_of_damage(expected):
+    (folder,) = Path("cache").glob("meeting-*/1.0.0")
+    (folder / "index-dev.json").write_text("{")
+    data = speech.open_data("meeting.tsv")
+    assert data.prepared.samefile(folder)
+    assert [[x.name, x.text] for x in data.dev] == [
+        row[:2] for row in expected["corpora"]["meeting"]["dev"]
+    ]
+    assert data.dev.seconds.tolist() == [1, 1]
+
+    (file,) = folder.glob("*-train.array_record*")
+    content = bytearray(file.read_bytes())
+    content[1000] ^= 1
+    file.write_bytes(content)
+    with pytest.raises(ValueError, match=f"{folder}: .*remove this folder"):
+        list(speech.open_data("meeting.tsv").train)
+    shutil.rmtree(folder)
+    assert len(list(speech.open_data("meeting.tsv").train)) == len(data.train)
+
+
 @pytest.mark.parametrize("run", TRANSDUCERS)
 def test_a_run_prepares_the_same_data_again(run, expected):
     shutil.rmtree("cache")
