@@ -1,7 +1,7 @@
 """Decodes the packets of an audio stream with PyAV, and finds out whether some are missing.
 
 FFmpeg tells of some damage only in its log, which belongs to the whole process and stays off. So a
-file that is cut off is known by its timestamps.
+file that is cut off is known by its timestamps, or by its last bytes.
 """
 
 import struct
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
 from ..guards import extras
-from . import _lengths
+from . import _cut_frames, _lengths, lost_sound
 
 with extras.needed("speech"):
     import av
@@ -49,7 +49,7 @@ def decode(
     is_open_ended = container.format.name == "caf" and _lengths.lacks_caf_size(file)
 
     end, previous = 0.0, {}  # in seconds; the last timestamp of each stream
-    last = None  # of the packets
+    last = last_sound = None  # of all packets, and of those of `stream`
     for packet in demux(container, faults):
         if (start := packet.pts) is not None:
             # A slide lasts for seconds, and its packet may not say so.
@@ -59,6 +59,8 @@ def decode(
         if packet.stream is not stream:
             watch(packet)
             continue
+        if packet.size:
+            last_sound = packet
         if packet.is_corrupt and not is_open_ended:
             faults.append("a packet is incomplete")
         _keep_length(container, packet)
@@ -70,6 +72,18 @@ def decode(
         faults.insert(0, f"it ends after {end:.1f} of {declared:.1f} s")
     elif not declared and last is not None and _is_followed_by_block(container, last, file):
         faults.append("its last packet is incomplete")
+    elif _ends_within_frame(container, last_sound, file):
+        faults.append(lost_sound.WITHIN_FRAME)
+
+
+def _ends_within_frame(container: InputContainer, last: av.Packet | None, file: BinaryIO) -> bool:
+    """Tells whether a transport stream's last packet, or the audio's last frame, is incomplete."""
+    if container.format.name == "mpegts" and _cut_frames.ends_within_transport_packet(file):
+        return True
+    if last is None:
+        return False
+    codec = cast(av.AudioStream, last.stream).codec_context.codec.canonical_name
+    return _cut_frames.ends_within_frame(codec, bytes(last))
 
 
 def _is_followed_by_block(container: InputContainer, packet: av.Packet, file: BinaryIO) -> bool:

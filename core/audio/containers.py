@@ -95,7 +95,10 @@ def open_audio(
             ) from None
         except OSError as error:
             raise AudioError(f"{path}: not readable as audio: {error.strerror}.") from None
-        if file is None:
+        # Shorten can hold gigabytes of silence in a small file, so strangers must convert theirs.
+        if file is None and is_first_stream and not is_upload and sphere.is_shortened(path):
+            file = _open_shortened(path, source)
+        elif file is None:
             file = _open_media(path, source, audio_stream, is_upload=is_upload, whole=whole)
         elif file.format == "OGG" and audio_stream is None:
             # libsndfile reads the first audio stream; tell the user if there are others.
@@ -268,6 +271,19 @@ def _open_media(
     # Claim an integer subtype: for a float one, `reading.convert` would decode the file twice, to
     # check that its samples are scaled to [-1, 1].
     return Joined(path, parts, FFMPEG, "PCM_16")
+
+
+def _open_shortened(path: pathlib.Path, source: BinaryIO) -> Joined:
+    """Opens SPHERE that Shorten has compressed; an export may lack the libraries for that."""
+    if extras.is_export() and not all(map(importlib.util.find_spec, ("av", "desphere"))):
+        raise AudioError(f"{path}: not readable as audio: {sphere.find_remedy(path)}.")
+    from . import _shorten
+
+    def open_part(span: range) -> Part:
+        return _shorten.as_part(path, Spliced(source, [span]).read())
+
+    parts = _open_parts(path, joined_files.split(path, source), open_part)
+    return Joined(path, parts, "NIST", "PCM_16")
 
 
 def _read_header(path: pathlib.Path, source: BinaryIO, span: range, *, is_upload: bool) -> "Media":

@@ -29,7 +29,7 @@ from typing import BinaryIO, NamedTuple
 
 import numpy as np
 
-from . import file_bytes
+from . import file_bytes, lost_sound
 from .blocks import Part, Sequential, read_blocks
 from .file_bytes import MAX_STRAY_BYTES, Spliced, measure_tag
 
@@ -94,6 +94,7 @@ class Layout(NamedTuple):
 
     streams: list[Stream]
     stray_bytes: int  # after the first frame, and neither frames nor tags
+    ends_within_frame: bool
 
 
 def is_at_start(source: BinaryIO) -> bool:
@@ -117,12 +118,24 @@ def describe_stray_bytes(layout: Layout) -> str | None:
 
 
 def describe_cut(layout: Layout) -> str | None:
-    """Describes where a file is truncated; None if it has all the frames that it declares."""
+    """Describes where a file is truncated; None if it has all its frames, and whole."""
     present = sum(len(stream.starts) for stream in layout.streams)
     # `starts` has one entry per frame found; `declared` is the count in the Xing header, or 0.
     missing = [stream.declared - len(stream.starts) for stream in layout.streams]
     lost = sum(count for count in missing if count > _COUNT_TOLERANCE)
-    return f"is cut off after {100 * present // (present + lost)}%" if lost else None
+    if lost:
+        return f"is cut off after {100 * present // (present + lost)}%"
+    # What follows the frames that a header has counted is no audio of theirs.
+    is_complete = _has_valid_count(layout.streams[-1]) and missing[-1] <= 0
+    if layout.ends_within_frame and not is_complete:
+        return f"is cut off: {lost_sound.WITHIN_FRAME}"
+    return None
+
+
+def measure_frame(head: bytes) -> int:
+    """Returns the bytes of the frame that begins with `head`; 0 if none does."""
+    header = _parse(head[:4])
+    return header.size if header else 0
 
 
 def as_part(source: BinaryIO, stream: Stream) -> Part:
@@ -235,17 +248,21 @@ def _xing_without_size(source: BinaryIO, xing: range) -> bytes:
 def _find_layout(content: mmap.mmap) -> Layout:
     """Scans a file for MPEG frames and groups them into streams, skipping tags and stray bytes."""
     streams: list[Stream] = []
-    position, stray_bytes = 0, 0
+    position, stray_bytes, ends_within_frame = 0, 0, False
     previous_kind = None  # the format of the last frame, if nothing but tags has come since
     while position < len(content):
         header = _parse(content[position : position + 4])
         # Other bytes can look like a header, so it must continue the last frames or begin a series.
         if header and (header.kind == previous_kind or _starts_frame_sequence(content, position)):
-            if position + header.size > len(content):  # The last frame is truncated.
+            if position + header.size > len(content):
+                ends_within_frame = True
                 break
             _add_frame(streams, content, position, header)
             position += header.size
             previous_kind = header.kind
+        elif previous_kind and len(content) - position < 4 and content[position] == 0xFF:
+            ends_within_frame = True  # even within its header
+            break
         elif tag_size := measure_tag(content[position : position + 32]):
             position = _skip_zeros(content, position + tag_size)
         elif _skip_zeros(content, position) == len(content):  # Only padding is left.
@@ -259,7 +276,7 @@ def _find_layout(content: mmap.mmap) -> Layout:
             previous_kind = None
     # A single frame holds less than the decoder's delay, or the decoder does not recognize it.
     decodable = [stream for stream in streams if len(stream.starts) > 1]
-    return Layout(decodable, stray_bytes)
+    return Layout(decodable, stray_bytes, ends_within_frame)
 
 
 def _add_frame(streams: list[Stream], content: mmap.mmap, start: int, header: _Header) -> None:

@@ -7,6 +7,7 @@ through a `Window`, which decodes it once and buffers the audio that later segme
 
 import collections
 import contextlib
+import functools
 import pathlib
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -46,6 +47,7 @@ def read(
     whole: bool,
     checks_end: bool,
     allows_overshoot: bool = True,
+    notices_cut_frames: bool = True,
     tap: Tap | None = None,
 ) -> Iterator[tuple[int, np.ndarray | AudioError]]:
     """Yields each segment's index with its samples or its `AudioError`, in order of start time.
@@ -59,19 +61,24 @@ def read(
         checks_end: whether to reject a segment that reaches the end of a truncated file, or lies
             well beyond the end of an MP3 file; and to accept a rounded length of the full file.
         allows_overshoot: whether a segment may end up to half a second after the recording.
+        notices_cut_frames: whether a file that declares no length counts as truncated if its last
+            frame is incomplete.
         tap: is shown all blocks of the recording, which is then decoded once, from front to back.
             It does not see the end if the decoder fails.
     """
     by_start = sorted(range(len(segments)), key=lambda index: segments[index].start or 0)
     pending = collections.deque(by_start)
     losses: list[str] = []  # `lost_sound.collect` adds reports of missing audio, as by truncation
+    collect_losses = functools.partial(
+        lost_sound.collect, losses, notices_cut_frames=notices_cut_frames
+    )
     losses_to_check = losses if checks_end else None
     has_rejected = False
     # Each pass opens the file, and reads segments for as long as its decoder can be reused.
     while pending:
         with contextlib.ExitStack() as stack:
             try:
-                with lost_sound.collect(losses):
+                with collect_losses():
                     file = stack.enter_context(open_audio(path, whole=whole))
                     file = _allow_seeking(file, stack, tap)
             except AudioError as error:
@@ -87,7 +94,7 @@ def read(
                 else:
                     overshoot = reading.TIME_ROUNDING
                 try:
-                    with lost_sound.collect(losses):
+                    with collect_losses():
                         result = _read_one(
                             path,
                             file,

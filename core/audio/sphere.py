@@ -2,8 +2,7 @@
 
 SPHERE is the format of the Linguistic Data Consortium. Its header is text: ``NIST_1A``, the size of
 the header, and one field a line with its type, such as ``sample_coding -s4 ulaw``. libsndfile reads
-files of linear, mu-law and A-law samples; it does not read samples that are compressed by Shorten
-(``embedded-shorten-v2.00``), as some discs have them.
+files of linear, mu-law and A-law samples. Some discs have them compressed, see `_shorten`.
 
 References:
     NIST, SPeech HEader REsources (SPHERE) package 2.6.
@@ -48,8 +47,18 @@ def read_header(path: str | os.PathLike[str]) -> dict[str, Value]:
     return {}
 
 
+def is_shortened(path: str | os.PathLike[str]) -> bool:
+    """Whether a file has linear or mu-law samples that Shorten has compressed."""
+    try:
+        header = read_header(path) if os.path.isfile(path) else {}
+    except OSError:  # It is reported later, when the audio is read.
+        return False
+    coding, _, compression = str(header.get("sample_coding")).partition(",")
+    return coding in ("pcm", "ulaw") and compression.startswith("embedded-shorten")
+
+
 def find_remedy(path: str | os.PathLike[str]) -> str | None:
-    """Why libsndfile refused a SPHERE file, and the remedy; None if the file is not SPHERE."""
+    """Why a SPHERE file was refused, and the remedy; None if the file is not SPHERE."""
     header = read_header(path)
     if not header:
         return None

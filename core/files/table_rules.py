@@ -154,6 +154,16 @@ class TableRules(enum.IntEnum):
         """
         return self >= TableRules.V0_13
 
+    @property
+    def notices_cut_frames(self) -> bool:
+        """Whether MP3, AC-3 or a transport stream is cut off if its last frame is incomplete."""
+        return self >= TableRules.V0_13
+
+    @property
+    def reads_telephone_corpora(self) -> bool:
+        """Whether Kaldi's decoding commands and Shorten are read; otherwise they may be skipped."""
+        return self >= TableRules.V0_13
+
     def drop_break_hints(self, text: str) -> str:
         """Returns a text without soft hyphens and with plain spaces, if the rules ignore those."""
         return text.translate(_LINE_BREAK_HINTS) if self.ignores_soft_hyphens else text

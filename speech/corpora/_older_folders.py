@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from ...core.audio import containers, duration, headerless, joined_files
+from ...core.audio import containers, duration, headerless, joined_files, sphere
 from ...core.audio.reading import TIME_ROUNDING
 from ...core.files import record_folder, whole_file
 from ...core.guards import paths
@@ -92,6 +92,12 @@ def _digest(rows: Sequence[Row], reading: Reading) -> str:
         digest.update(b"checked")
         if reading.allows_overshoot and reading.on_error == "skip":  # It keeps more rows.
             digest.update(b"overshoot")
+    # No release prepared such files by these rules, so their folders are not found.
+    may_be_cut = (containers.may_end_early(path) or containers.needs_ffmpeg(path) for path in files)
+    if reading.notices_cut_frames and any(may_be_cut):
+        digest.update(b"cut frames")
+    if reading.reads_shorten and any(map(sphere.is_shortened, files)):
+        digest.update(b"shorten")
     file_stamps = {path: _describe_size_and_mtime(path) for path in files}
     for row in rows:
         digest.update(repr(row).encode() + file_stamps[row.path])

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core.audio import joined_files, segments
+from ...core.audio import joined_files, segments, sphere
 from ...core.audio.reading import AudioError
 from ...core.files import data_folder, record_folder
 from . import _clips, dependencies, fingerprints
@@ -154,6 +154,9 @@ def _read_rows(
 ) -> Iterator[tuple[int, np.ndarray | AudioError]]:
     """Decodes rows that all lie in the same audio file; yields each one's index and outcome."""
     path = rows[0].path
+    if not reading.reads_shorten and sphere.is_shortened(path):
+        error = AudioError(f"{path}: is left out, as when this run began; a new run reads it.")
+        return enumerate(len(rows) * [error])
     # Earlier releases read only the first of several concatenated M4A or WebM files. A run that
     # began under them has `whole_media` off, to keep its data.
     ends_early = not reading.whole_media and joined_files.is_media_container(path)
@@ -166,5 +169,6 @@ def _read_rows(
         whole=whole,
         checks_end=reading.checks_recordings,
         allows_overshoot=reading.allows_overshoot,
+        notices_cut_frames=reading.notices_cut_frames,
         tap=hasher.tap if whole and reading.decodes_in_order else None,
     )

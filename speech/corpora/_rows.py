@@ -51,6 +51,10 @@ class Reading:
     allows_overshoot: bool = dataclasses.field(default=True, repr=False)
     # False seeks each segment, as releases up to 0.12.0 did.
     decodes_in_order: bool = dataclasses.field(default=True, repr=False)
+    # False accepts a cut in a file that declares no length, as releases up to 0.12.0 did.
+    notices_cut_frames: bool = dataclasses.field(default=True, repr=False)
+    # False leaves out SPHERE files that Shorten has compressed, as releases up to 0.12.0 did.
+    reads_shorten: bool = dataclasses.field(default=True, repr=False)
 
     def by_rules(self, rules: TableRules) -> "Reading":
         """Returns a copy that decodes audio as the release of `rules` did.
@@ -64,4 +68,7 @@ class Reading:
             checks_recordings=rules.checks_recordings,
             allows_overshoot=rules.allows_overshoot,
             decodes_in_order=rules.decodes_in_order,
+            notices_cut_frames=rules.notices_cut_frames,
+            # A run that skips nothing had no such file, and may be evaluated on them.
+            reads_shorten=rules.reads_telephone_corpora or self.on_error == "raise",
         )

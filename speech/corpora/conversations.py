@@ -118,7 +118,7 @@ def gather(
         choose_split: maps a segment to ``train``, ``dev`` or ``test``.
 
     Raises:
-        AudioError: if a recording is unreadable (e.g. compressed) or does not have two channels.
+        AudioError: if a recording is unreadable or does not have two channels.
         ValueError: if no segment has a recording.
     """
     result = Gathered()
@@ -179,12 +179,25 @@ def _measure(path: pathlib.Path) -> float:
     """Duration in seconds of a two-channel recording."""
     try:
         info = soundfile.info(as_bytes(path))
+        channels, seconds = info.channels, info.frames / info.samplerate
     except soundfile.LibsndfileError:
-        remedy = sphere.find_remedy(path) or "convert it to WAV or FLAC"
-        raise AudioError(f"{path}: not readable as audio: {remedy}.") from None
-    if info.channels != len(SIDES):
+        channels, seconds = _measure_shortened(path)
+    if channels != len(SIDES):
         raise AudioError(
-            f"{path}: has {info.channels} channel(s), but a conversation has two; convert it "
+            f"{path}: has {channels} channel(s), but a conversation has two; convert it "
             "again with both, without `-c`."
         )
-    return info.frames / info.samplerate
+    return seconds
+
+
+def _measure_shortened(path: pathlib.Path) -> tuple[int, float]:
+    """Returns the channels and the seconds of a SPHERE file that Shorten has compressed."""
+    match sphere.read_header(path):
+        case {
+            "channel_count": int(channels),
+            "sample_count": int(count),
+            "sample_rate": int(rate) | float(rate),
+        } if rate > 0 and sphere.is_shortened(path):
+            return channels, count / rate
+    remedy = sphere.find_remedy(path) or "convert it to WAV or FLAC"
+    raise AudioError(f"{path}: not readable as audio: {remedy}.") from None

@@ -14,6 +14,7 @@ start; its properties say which behaviors that version has. Reports go to standa
 
 import contextlib
 import contextvars
+import functools
 import html
 import json
 import os
@@ -25,7 +26,7 @@ from typing import Any
 from ...core.audio import suffixes
 from ...core.files import folder_walk, table_file, table_source, text_file
 from ...core.files.table_rules import CURRENT_RULES, TableRules, fold_split
-from . import lhotse_cuts
+from . import kaldi_commands, lhotse_cuts
 
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1
@@ -65,6 +66,10 @@ _ENTITY = re.compile(r"&#?\w{1,32};")  # of HTML, which subtitles leave in a tra
 _CLOCK_TIME = re.compile(
     r"(?:(?P<days>\d{1,3}) days?, )?(?:(?P<hours>\d{1,3}):(?=[0-5]?\d:))?(?P<minutes>\d{1,4}):"
     r"(?P<seconds>[0-5]\d)(?:[.,](?P<fraction>\d{1,9}))?"
+)
+_OTHER_COMMAND = (
+    "is made by a command in wav.scp, which is never run; name a file, or only decode one with "
+    "sph2pipe, flac or sox."
 )
 _lookups: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar("lookups", default=None)
 
@@ -391,6 +396,7 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
     texts = _read_pairs(path / "text")
     untranscribed = [name for name in segments or recordings if name not in texts]
     _report_left_out(path, untranscribed, "for no text")
+    parse_command = functools.cache(kaldi_commands.parse)  # A recording has many segments.
     lines = []
     for number, (name, text) in enumerate(texts.items(), start=1):
         # A line of `segments` is "recording start end [channel]". Without one, the utterance is the
@@ -399,21 +405,31 @@ def _kaldi(path: pathlib.Path, rules: TableRules) -> Lines:
         recording, *segment_fields = segment.split()
         source = recordings.get(recording, "")
         # Kaldi ends a shell command with "|"; such commands are not run.
-        if not source or source.endswith("|"):
-            reason = "is made by a command" if source else "is missing"
-            lines.append((number, ValueError(f"{recording:.80} {reason} in wav.scp; name a file.")))
+        is_command = source.endswith("|")
+        decoded = parse_command(source) if is_command and rules.reads_telephone_corpora else None
+        if not source or (is_command and decoded is None):
+            reason = "is missing in wav.scp; name a file." if not source else _OTHER_COMMAND
+            lines.append((number, ValueError(f"{recording:.80} {reason}")))
             continue
         if name in segments and len(segment_fields) not in (2, 3):
             rule = "a recording, start, end and perhaps a channel"
             lines.append((number, ValueError(f"{name:.80} must have {rule} in `segments`.")))
             continue
-        audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
+        # Recipes keep their lists in data/NAME.
+        audio = _locate(decoded.file if decoded else source, path, path / ".." / "..")
         text = rules.drop_break_hints(text)
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
         columns |= zip(("start", "end", "channel"), segment_fields, strict=False)
         # In Kaldi, an end of -1 stands for the end of the recording.
         if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):
             del columns["end"]
+        if decoded and decoded.is_mono:  # `segments` counts the channels of the command's output.
+            if columns.pop("channel", "0") != "0":
+                rule = "must have the channel 0 in `segments`, since its command gives only one"
+                lines.append((number, ValueError(f"{name:.80} {rule}.")))
+                continue
+            if decoded.channel is not None:
+                columns["channel"] = str(decoded.channel)
         lines.append((number, columns))
     return lines
 

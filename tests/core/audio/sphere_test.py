@@ -1,9 +1,13 @@
+import io
+
 import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import sphere
+from gossamer.core.audio import containers, duration, sphere
 from gossamer.speech import audio
+
+from .shorten import write_linear, write_mu_law
 
 
 def write_header(path, coding, samples, *, count=800):
@@ -71,7 +75,10 @@ def test_what_is_not_sphere_has_no_header(tmp_path, content):
             "ulaw,embedded-shorten-v2.00",
             r"compressed \(ulaw,embedded-shorten-v2.00\); decode it by",
         ),
-        ("pcm,embedded-shorten-v2.00", "`sph2pipe -f wav sw1.sph sw1.wav`, or by NIST's `w_decode"),
+        (
+            "alaw,embedded-shorten-v2.00",
+            "`sph2pipe -f wav sw1.sph sw1.wav`, or by NIST's `w_decode",
+        ),
         ("g721", "coded as 'g721'; convert it by `sph2pipe"),
     ],
 )
@@ -80,3 +87,40 @@ def test_other_codings_have_a_remedy(tmp_path, coding, message):
     with pytest.raises(audio.AudioError, match=message) as caught:
         audio.read(tmp_path / "sw1.sph", 8000, channel=0)
     assert str(caught.value).startswith(str(tmp_path / "sw1.sph"))
+
+
+def test_shortened_mu_law_has_the_samples_of_its_codes(tmp_path):
+    codes = np.random.default_rng(0).integers(256, size=(1000, 2), dtype=np.uint8)
+    raw = {"samplerate": 8000, "channels": 2, "format": "RAW", "subtype": "ULAW"}
+    expected, _ = soundfile.read(io.BytesIO(codes.tobytes()), dtype="float32", **raw)
+    path = write_mu_law(tmp_path / "a.sph", codes)
+    np.testing.assert_array_equal(np.concatenate([*audio.stream(path, 8000)]), expected)
+    part = audio.read(path, 8000, start=0.05, end=0.1, channel=1)
+    np.testing.assert_array_equal(part, expected[400:800, 1])
+    assert duration.estimate_seconds(path) == 1000 / 8000
+
+    path.write_bytes(2 * path.read_bytes())
+    np.testing.assert_array_equal(audio.read(path, 8000, channel=0), np.tile(expected[:, 0], 2))
+    with (
+        pytest.raises(audio.AudioError, match="sph2pipe"),
+        containers.open_audio(path, is_upload=True),
+    ):
+        pass
+
+
+@pytest.mark.slow
+def test_shortened_linear_samples_are_exact_although_their_bit_shift_changes(tmp_path):
+    samples = np.random.default_rng(0).integers(500, 900, (9000, 2))
+    samples[:256] *= 4  # The first block has two zero bits, and the next is coded against its mean.
+    path = write_linear(tmp_path / "a.wv1", samples)
+    np.testing.assert_array_equal(np.concatenate([*audio.stream(path, 8000)]), samples / 32768)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("write", [write_linear, write_mu_law])
+@pytest.mark.parametrize("missing_bytes", [40, 5000])
+def test_a_cut_in_shortened_samples_is_told(tmp_path, write, missing_bytes):
+    path = write(tmp_path / "a.sph", np.random.default_rng(0).integers(256, size=(8000, 1)))
+    path.write_bytes(path.read_bytes()[:-missing_bytes])
+    with pytest.raises(audio.AudioError, match="cut off"):
+        audio.read(path, 8000)

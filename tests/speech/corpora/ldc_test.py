@@ -1,11 +1,14 @@
 import collections
 import csv
 
+import numpy as np
 import pytest
 import soundfile
 
 from gossamer.core.audio.reading import AudioError
 from gossamer.speech.corpora import corpus, ldc, sclite
+
+from ...core.audio.shorten import write_mu_law
 
 
 @pytest.fixture
@@ -74,6 +77,15 @@ def test_switchboard_alone_has_a_test_split(sources, tmp_path):
     assert "mhm" in sentences
     assert len(sentences) == 6 + 2  # two sides of Switchboard, and Fisher
     assert not (tmp_path / "swb/switchboard.stm").exists()
+
+
+@pytest.mark.slow
+def test_a_compressed_call_gives_the_same_manifest(sources, tmp_path):
+    ldc.build(tmp_path / "plain", ldc.Sources(**sources))
+    path = sources["audio"][0] / "swb1_d1/data/sw02001.sph"
+    write_mu_law(path, np.zeros((soundfile.info(path).frames, 2), np.uint8))
+    ldc.build(tmp_path / "swb", ldc.Sources(**sources))
+    assert read(tmp_path / "swb/switchboard.tsv") == read(tmp_path / "plain/switchboard.tsv")
 
 
 @pytest.mark.slow

@@ -128,7 +128,7 @@ def test_folders_of_no_corpus_and_commands_are_refused(tmp_path):
     with pytest.raises(manifest_file.ManifestError, match="a folder of recordings must hold"):
         manifest_file.read(tmp_path, language="en", split_seed=0)
     kaldi(tmp_path)
-    (tmp_path / "wav.scp").write_text("r-anna-1 sph2pipe a.sph |\nr-anna-2 b.flac\n")
+    (tmp_path / "wav.scp").write_text("r-anna-1 sox a.sph -t wav - speed 0.9 |\nr-anna-2 b.flac\n")
     with pytest.raises(manifest_file.ManifestError, match="made by a command"):
         manifest_file.read(tmp_path, language="en", split_seed=0)
 

@@ -3,6 +3,7 @@
 import json
 import os
 
+import av
 import numpy as np
 import pytest
 import soundfile
@@ -11,6 +12,8 @@ from gossamer import speech
 from gossamer.core.audio import segments
 from gossamer.core.files.table_rules import TableRules
 from gossamer.speech.corpora import corpus
+
+from ...core.audio.media import encode
 
 pytestmark = pytest.mark.slow
 
@@ -51,10 +54,19 @@ def test_a_bad_row_is_refused_or_counted_at_each_launch_but_older_runs_keep_it(r
             assert speech.open_data(path, on_error="skip").train.texts == ("a",)
 
 
-def test_sound_rows_keep_the_data_that_an_earlier_release_prepared():
-    record("a.wav"), record("b.flac")
-    path = write_list({"audio": "a.wav"}, {"audio": "b.flac", "start": 1, "end": 2})
-    assert speech.open_data(path).prepared == corpus.manifest(path, rules=TableRules.V0_11).prepared
+@pytest.mark.filterwarnings("ignore:.*is cut off")  # for the segment before the cut
+@pytest.mark.parametrize(("name", "codec"), [("a.mp3", "libmp3lame"), ("a.ac3", "ac3")])
+def test_a_cut_in_a_stream_without_a_length_is_refused_but_older_runs_keep_it(name, codec):
+    with av.open(name, "w", options={"write_xing": "0"} if "mp3" in name else {}) as container:
+        noise = np.random.default_rng(0).uniform(-0.3, 0.3, 3 * 32000)
+        encode(container, container.add_stream(codec, rate=32000, layout="mono"), noise)
+    path = write_list({"audio": name})
+    assert speech.open_data(path).train.seconds[0] >= 3
+    os.truncate(name, os.path.getsize(name) // 2 | 1)
+    assert len(corpus.manifest(path, rules=TableRules.V0_12).train) == 1
+    with pytest.raises(ValueError, match=r"line 1: .*cut off"):
+        speech.open_data(path)
+    assert speech.open_data(write_list({"audio": name, "end": 1})).train.seconds.tolist() == [1]
 
 
 @pytest.mark.parametrize("seconds", [70, 0.05])
