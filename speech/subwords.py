@@ -21,7 +21,7 @@ from ..core.guards import extras
 
 with extras.needed("speech"):
     import sentencepiece
-    from sentencepiece import sentencepiece_model_pb2
+    from sentencepiece.sentencepiece_model_pb2 import ModelProto  # type: ignore
 
 _SPACE = "\u2581"  # as SentencePiece writes it
 # Such as <unk>, a byte's <0x41>, and icefall's <blk> and <sos/eos>, which it defines as symbols.
@@ -99,7 +99,7 @@ def learn_bpe(texts: Sequence[str], size: int, characters: Iterable[str]) -> byt
 def read(path: str | os.PathLike[str]) -> bytes:
     """Reads a model, without the paths and sample sentences that its training left in it."""
     try:
-        model = sentencepiece_model_pb2.ModelProto.FromString(Path(path).read_bytes())
+        model = ModelProto.FromString(Path(path).read_bytes())
         for field in ("input", "model_prefix", "seed_sentencepieces_file"):
             model.trainer_spec.ClearField(field)
         for normalizer in (model.normalizer_spec, model.denormalizer_spec):

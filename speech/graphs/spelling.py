@@ -103,7 +103,7 @@ class Spelling:
         self._head_columns = np.array([self._heads.columns.get(head, 0) for head in heads])
         # The letters after its space then begin the next word, from the same ranges in each step.
         self._starters = np.flatnonzero(self._has_space & (self._num_letters > 0))
-        starts = [pieces[label][1:] for label in self._starters]
+        starts = [pieces[label][1:] for label in self._starters.tolist()]
         self._starts = _Strings(alphabet, starts)
         self._start_columns = [self._starts.columns[start] for start in starts]
         empty_prefix = np.zeros(1, np.int64)
