@@ -30,7 +30,7 @@ from ..config.stored_config import upgrade_config
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate
 from ..recognizers.transducer.recognizer import Recognizer
-from ..training import loader, training_data
+from ..training import loader, training_data, warm_start
 from . import evaluation, transducer
 from .quantization_study import Study, study
 from .reports import quantization_figures
@@ -136,6 +136,7 @@ def load(name: str, quantize: PolicyName | None) -> tuple[SpeechConfig, dict[str
             f"{name}: is already quantized by the policy {name_policy(source.model)}; "
             "leave out --quantize, or name the float model."
         )
+    warm_start.check_characters(name, source.vocabulary)
     config = dataclasses.replace(stored_paths.find_all(source.config, name), quantize=quantize)
     data = training_data.load_corpus(config)
     params = source.params["params"]

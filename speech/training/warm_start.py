@@ -60,6 +60,7 @@ def settle(config: SpeechConfig, folder: str | Path, source: Any = None) -> Spee
     if not (Path(folder) / "config.json").exists():
         if source is None:
             return config
+        check_characters(str(config.start_from), source.vocabulary)
         return take_over(config, source.config, "".join(source.vocabulary.characters))
     stored = upgrade_config(run_folder.read_config(folder))
     config = _with_length_as_begun(config, stored)
@@ -82,6 +83,15 @@ def _with_length_as_begun(config: SpeechConfig, stored: dict[str, Any]) -> Speec
     length = dataclasses.replace(length, **earlier)
     augmentation = dataclasses.replace(config.augmentation, length_perturb=length)
     return dataclasses.replace(config, augmentation=augmentation)
+
+
+def check_characters(name: str, vocabulary: Vocabulary) -> None:
+    """Refuses a recognizer of subwords, since the commands label their corpora by characters."""
+    if vocabulary.has_subwords:
+        raise ValueError(
+            f"{name} writes subwords, and this command takes only models of characters; open it "
+            "in a script, with `gossamer.speech.load_trainable`."
+        )
 
 
 def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> SpeechConfig:
@@ -127,6 +137,12 @@ def _sizes(model: TransducerConfig) -> dict[str, Any]:
     return {name: getattr(model, name) for name in SIZES}
 
 
+def _name_labels(vocabulary: Vocabulary) -> str:
+    if vocabulary.has_subwords:
+        return f"{len(vocabulary)} subwords"
+    return repr("".join(vocabulary.characters))
+
+
 def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: Any) -> Any:
     """The parameters of a trained model, after checking that they fit this run's network.
 
@@ -145,9 +161,8 @@ def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: A
     if source.vocabulary != vocabulary:
         raise ValueError(
             f"`--model {name}` has another vocabulary than this run: "
-            f"{''.join(source.vocabulary.characters)!r} there, "
-            f"{''.join(vocabulary.characters)!r} here; omit it, or change the corpus or, for a "
-            "language model, `--labels-of`."
+            f"{_name_labels(source.vocabulary)} there, {_name_labels(vocabulary)} here; omit it, "
+            "or change the corpus or, for a language model, `--labels-of`."
         )
     if source.model.policy is not None:
         raise ValueError(f"`--model {name}` is quantized; start from the float model.")
