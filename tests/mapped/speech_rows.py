@@ -230,6 +230,15 @@ def features_step_by_step(seed):
     return compute, draw(2, 800, seed=seed), pad([800, 700 - 80 * seed], 800)
 
 
+@row("speech.Features")
+def stated_features(seed):
+    def compute(waveform, paddings):
+        stated = speech.Features(num_filters=8, deltas=False, stack=3)
+        return stated.extract({"waveform": waveform, "waveform_paddings": paddings})
+
+    return compute, draw(2, 800, seed=seed), pad([800, 700 - 80 * seed], 800)
+
+
 @row("speech.features.extract")
 def features_at_once(seed):
     def compute(waveform, paddings):
