@@ -19,6 +19,9 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import learners, processes
+from ..mesh_nodes import paths
+from ..mesh_nodes.mean_weights import mean_model
+from ..mesh_nodes.state import find_roots
 from ..runs import checkpoint
 from .loop import BEST_STEPS
 from .step import TrainState
@@ -45,10 +48,11 @@ def average_checkpoints[State](
         steps: the steps of the checkpoints; a single step loads that checkpoint.
 
     Returns:
-        A state like `template`; a `TrainState` has no replica axis. Its `params` and `statistics`
-        are the model to evaluate and save, also under `quantize`. After `straight_through`, use
-        ``pack_model(tx, state.opt_state)``, which quantizes the mean of the float weights. Counters
-        and random keys are those of the newest checkpoint.
+        A state like `template`. Only a `TrainState` is also averaged over its replicas or nodes,
+        and has no replica axis. Its `params` and `statistics` are the model to evaluate and save,
+        also under `quantize`. After `straight_through`, use ``pack_model(tx, state.opt_state)``,
+        which quantizes the mean of the float weights. Counters and random keys are those of the
+        newest checkpoint.
 
     Raises:
         ValueError: if the run has not kept these checkpoints, or one is damaged.
@@ -89,8 +93,11 @@ def _read(folder: Path, template: Any, step: int) -> Any:
     restored = checkpoint.restore(folder, template, step=step)
     assert restored is not None  # A missing step raises.
     _, state, _ = restored
-    has_replicas = isinstance(state, TrainState) and state.step.ndim > 0
-    return learners.average(state) if has_replicas else state
+    if not isinstance(state, TrainState):
+        return state
+    if find_roots(paths.arrays(state.opt_state)):  # `across_nodes` keeps the nodes' weights there.
+        return state._replace(params=mean_model(state.params, state.opt_state))
+    return learners.average(state) if state.step.ndim > 0 else state
 
 
 def _choose(

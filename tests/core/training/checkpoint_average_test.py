@@ -176,6 +176,17 @@ def test_the_mean_of_a_quantized_gossip_run_is_saved_as_a_speech_model(tmp_path)
 
 
 @pytest.mark.release
+def test_the_local_steps_of_nodes_are_in_the_mean(tmp_path):
+    mesh = gossamer.make_mesh((2,), ("data",))
+    optimizer = gossamer.across_nodes(gossamer.local_steps(optax.sgd(1.0), 100), mesh)
+    step = gossamer.train_step(lambda x, batch, key: (-(x * batch).mean(), {}), optimizer)
+    state = gossamer.init_state(jnp.zeros(()), optimizer, jax.random.key(0))
+    # The nodes add 1 and 3 in each step, and never reach the end of a round.
+    state = fit(jax.jit(gossamer.per_node(step, mesh, batch="batch")), state, np.array([1, 3], np.float32), tmp_path)
+    assert training.average_checkpoints(tmp_path, state, last=2).params == 2 * 5.5
+
+
+@pytest.mark.release
 def test_straight_through_packs_the_mean_of_its_float_weights(tmp_path):
     model, rows = nn.Dense(32), np.random.default_rng(0).normal(size=(8, 32)).astype(np.float32)
     optimizer = gossamer.straight_through(optax.adam(0.03), model.apply, rows)
