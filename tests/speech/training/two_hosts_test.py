@@ -69,6 +69,7 @@ def launch(folder, manifest, steps, address, num_processes):
     """Starts processes with two devices in all, and kills them when the block ends."""
     section = GUIDE.read_text("utf-8").partition("### Long runs")[2].partition("\n#")[0]
     script = BEGINNING + re.search(r"(?s)```python\n(.*?)```", section)[1] + END
+    script = script.replace("steps // 20 + 1", "20")  # The first launch has no end in sight.
     command = [sys.executable, "-c", script, manifest, str(steps)]
     folder.mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
