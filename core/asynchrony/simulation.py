@@ -136,10 +136,12 @@ def replay(
                 f"on every leaf, got shape {jnp.shape(leaf)} at {jax.tree_util.keystr(path)}; "
                 "use learners.replicate for one start of all."
             )
+    # A fresh state's steps are not read, so that a caller may `jit` the replay.
+    steps_before = 0 if state is None else int(np.sum(state.steps))
     state = init_state(params, optimizer) if state is None else state
     if state.snapshots is None:
         state = state._replace(snapshots=state.params)
-    progress = traces.progress(trace, int(np.sum(state.steps))).astype(np.int32)
+    progress = traces.progress(trace, steps_before).astype(np.int32)
     events = Events._make([*(getattr(trace, name) for name in Events._fields[:-1]), progress])
     # W - I: what leaves one learner reaches another, and learners that agree stay as they are.
     differences = trace.matrices - np.eye(trace.members.shape[1])
