@@ -20,15 +20,18 @@ _COMMIT_DIGITS = 8
 
 @functools.cache  # a process keeps running the code that it has imported
 def of_this_process(root: Path = _PACKAGE) -> Origin:
-    """Returns the release, the commit, JAX's version and the processor.
+    """Returns the release, the commit, JAX's version, and the processor with its accelerators.
 
     The commit is None for an installed package, and ends in "-dirty" if the checkout was edited.
     """
+    processor = resources.describe_processor()
+    if jax.default_backend() != "cpu":
+        processor = f"{jax.device_count()} x {jax.devices()[0].device_kind}, beside {processor}"
     return {
         "release": __version__,
         "commit": _find_commit(root),
         "jax": jax.__version__,
-        "processor": resources.describe_processor(),
+        "processor": processor,
     }
 
 

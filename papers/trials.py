@@ -8,9 +8,10 @@ share its trials, and other code, data, plans or seeds can never find the result
 """
 
 import hashlib
+import itertools
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,7 @@ from ..core.files import whole_file
 from ..core.jax_tools import trees
 from ..core.runs import data_digest
 from ..core.runs.progress import Amount
-from . import code_digest, origin
+from . import code_digest, mapped_runs, origin
 
 SEEDS_OF_A_RUN = 1000  # far more than a test has repetitions, so two runs share none
 _LINES = 6  # of progress that a log gets for each group of trials
@@ -74,26 +75,51 @@ class Trials:
             measure: returns numbers, strings and arrays, in lists and dicts.
             cases: tuples whose `repr` tells them apart.
         """
-        cases, script = list(cases), code_digest.outside_package(measure)
-        paths = [self.folder / f"{_digest(script + repr((doing, case)))}.json" for case in cases]
-        missing = [(case, path) for case, path in zip(cases, paths, strict=True) if not _read(path)]
-        if missing:
-            self.folder.mkdir(parents=True, exist_ok=True)  # or fails now, and not after the work
-            with Amount(len(missing), doing, lines=_LINES) as amount:
-                for case, path in missing:
-                    self._measure(measure, case, path)
-                    amount.advance(1)
-        # New results are read from their files too, so that a resumed run finds the same values.
-        return [self._use(path) for path in paths]
+        groups = [[case] for case in cases]
+        return self._look_up(doing, measure, groups, lambda cases: [measure(*cases[0])])
 
-    def _measure(self, measure: Callable[..., Any], case: tuple[Any, ...], path: Path) -> None:
-        """Makes a trial, and writes its file."""
-        made_by = origin.of_this_process()
-        started = time.process_time()
-        result = jax.block_until_ready(measure(*case))  # or the clock would stop before the work
-        cpu_seconds = round(time.process_time() - started, 2)
-        record = {"result": result, "origin": made_by, "cpu_seconds": cpu_seconds}
-        whole_file.write_text(path, json.dumps(record, default=lambda x: np.asarray(x).tolist()))
+    def each_mapped(
+        self, doing: str, measure: Callable[..., Iterable[Any]], cases: Iterable[tuple[Any, Any]]
+    ) -> list[Any]:
+        """Like `each`, but an accelerator measures all runs of a setting together.
+
+        Args:
+            doing: as in `each`.
+            measure: ``measure(setting, runs)`` returns a result for each run, by `map_runs`.
+            cases: pairs of a setting, and a run such as a seed. Those of a setting are adjacent.
+        """
+        groups = [[case] for case in cases]  # A CPU loses only one run by an interruption.
+        if mapped_runs.has_accelerator():
+            cases = itertools.chain.from_iterable(groups)
+            groups = [list(x) for _, x in itertools.groupby(cases, lambda case: case[0])]
+
+        def measure_group(cases: list[Any]) -> Iterable[Any]:
+            return measure(cases[0][0], [run for _, run in cases])
+
+        return self._look_up(doing, measure, groups, measure_group)
+
+    def _look_up(
+        self,
+        doing: str,
+        measure: Callable[..., Any],
+        groups: list[list[Any]],
+        measure_group: Callable[[list[Any]], Iterable[Any]],
+    ) -> list[Any]:
+        """Returns the results of all cases; measures a group's missing ones in one call."""
+        script = code_digest.outside_package(measure)
+
+        def path_of(case: Any) -> Path:
+            return self.folder / f"{_digest(script + repr((doing, case)))}.json"
+
+        missing = [[case for case in group if not _read(path_of(case))] for group in groups]
+        if any(missing):
+            self.folder.mkdir(parents=True, exist_ok=True)  # or fails now, and not after the work
+            with Amount(sum(map(len, missing)), doing, lines=_LINES) as amount:
+                for cases in filter(None, missing):
+                    _measure(measure_group, cases, list(map(path_of, cases)))
+                    amount.advance(len(cases))
+        # New results are read from their files too, so that a resumed run finds the same values.
+        return [self._use(path_of(case)) for group in groups for case in group]
 
     def _use(self, path: Path) -> Any:
         """Returns a trial's result, and notes its origin."""
@@ -120,6 +146,25 @@ def by_key(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """Turns the results of repetitions, nested dicts alike, into nested dicts of lists."""
     columns = {key: [result[key] for result in results] for key in results[0]}
     return {key: by_key(x) if isinstance(x[0], Mapping) else x for key, x in columns.items()}
+
+
+def by_setting(names: Collection[Any], results: Sequence[Mapping[str, Any]]) -> dict[Any, Any]:
+    """Applies `by_key` to each setting's results; they are adjacent, and equally many."""
+    groups = itertools.batched(results, len(results) // len(names))  # noqa: B911 (Python 3.12)
+    return {name: by_key(group) for name, group in zip(names, groups, strict=True)}
+
+
+def _measure(
+    measure_group: Callable[[list[Any]], Iterable[Any]], cases: list[Any], paths: list[Path]
+) -> None:
+    """Makes trials, and writes their files; they share the CPU time equally."""
+    made_by = origin.of_this_process()
+    started = time.process_time()
+    results = jax.block_until_ready(list(measure_group(cases)))  # or the clock would stop too soon
+    cpu_seconds = round((time.process_time() - started) / len(cases), 2)
+    for result, path in zip(results, paths, strict=True):
+        record = {"result": result, "origin": made_by, "cpu_seconds": cpu_seconds}
+        whole_file.write_text(path, json.dumps(record, default=lambda x: np.asarray(x).tolist()))
 
 
 def _digest(text: str) -> str:

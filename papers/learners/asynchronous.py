@@ -25,13 +25,12 @@ from .asynchronous_trials import (
     SLOWER,
     SMALL,
     VARIANTS,
-    VARIATION,
     WORKERS,
     Plan,
     name_of,
 )
 from .asynchronous_trials import measure as measure
-from .workers import EPOCHS, Arm, Recipe
+from .workers import EPOCHS, VARIATION, Arm, Recipe
 
 # The quick experiment tunes nothing. As in the paper's figure 3, its arms share one rate.
 SHORT = Plan(Recipe(1, 16, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=2, splits_by_clocks=2)

@@ -7,15 +7,13 @@ more and more workers share. As in its table IV, one worker is then slowed down.
 import dataclasses
 import functools
 import itertools
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ... import topology
 from ...core import asynchrony
-from ...core.asynchrony import schemes, stragglers
 from ..recognizers import dblstm
-from ..trials import Trials, by_key
-from .workers import ATC, EPOCHS, Arm, Recipe, Training
+from ..trials import Trials, by_key, by_setting
+from .workers import ATC, EPOCHS, Arm, Clocks, Recipe, Run, Training
 
 RINGS = ("fixed ring", "random ring")
 VARIANTS = (*RINGS, "delay-by-one")
@@ -33,9 +31,7 @@ AGAIN = "delay-by-one on other batches"  # the control of every gain
 RATE_FACTOR = 2 ** (1 / 3)  # from one candidate learning rate to the next
 SLOWER = 10  # the slow worker of the trainings by clocks
 DELAYS = (5, 10, 100)  # of table IV
-VARIATION = 0.1  # of the time of a gradient
 
-_LINK = stragglers.Link(bandwidth=2.0)  # sending the weights twice takes as long as a gradient
 _TIMED = 1000  # gradients' times over which a slowdown is counted: ten of the slowest worker
 _ATTEMPTS = 6  # of a run that keeps diverging, each at a lower rate
 _CANDIDATE_RATES = tuple(round(RATE_FACTOR**power, 2) for power in range(7, -5, -1))  # 5 to 0.4
@@ -61,26 +57,25 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Trains every arm on each split, and simulates the slowdowns of table IV."""
     aligned = dblstm.load(data)
     study = trials.of("rings", (plan.recipe, plan.rates), aligned.speakers.contents())
-    start = functools.partial(Training, plan.recipe, aligned, is_pilot=False)
+    training = Training(plan.recipe, aligned, is_pilot=False)
 
-    def train_arms(number: int) -> dict[str, Any]:
-        training, control = start(number), Arm("delay-by-one", 16, LARGE)
-        runs = {name_of(arm): _until_stable(training, arm, plan.rates[arm]) for arm in ARMS}
-        return runs | {AGAIN: _until_stable(training, control, plan.rates[control], shuffle=1)}
-
-    def train_by_clocks(number: int) -> dict[str, Any]:
-        return _train_by_clocks(start(number), plan.rates)
-
-    lockstep = study.each("splits in lockstep", train_arms, zip(study.seeds(plan.splits)))
-    numbers = study.seeds(plan.splits_by_clocks)
-    clocks = study.each("splits by simulated clocks", train_by_clocks, zip(numbers))
+    # The control is a further run of one arm.
+    control = Arm("delay-by-one", 16, LARGE)
+    settings = {name_of(arm): (arm, 0) for arm in ARMS} | {AGAIN: (control, 1)}
+    cases = [
+        (arm, Run(number, plan.rates[arm], shuffle))
+        for arm, shuffle in settings.values()
+        for number in study.seeds(plan.splits)
+    ]
+    runs = study.each_mapped("runs in lockstep", functools.partial(until_stable, training), cases)
+    clocks = _train_by_clocks(study, training, plan.rates, plan.splits_by_clocks)
     slowdowns = study.each("schemes to time", _measure_slowdowns, zip(VARIANTS))
     return {
         "data": aligned.speakers.name,
         "recipe": dataclasses.asdict(plan.recipe),
         "rates": {name_of(arm): plan.rates[arm] for arm in ARMS},
-        "lockstep": by_key(lockstep),
-        "clocks": by_key(clocks),
+        "lockstep": by_setting(settings, runs),
+        "clocks": clocks,
         "slowdowns": dict(zip(VARIANTS, slowdowns, strict=True)),
     }
 
@@ -89,84 +84,76 @@ def tune(recipe: Recipe, data: str | None, trials: Trials) -> dict[str, Any]:
     """Tunes each arm's rate on the validation speakers; returns the runs at the chosen rates."""
     aligned = dblstm.load(data)
     study = trials.of("rings pilot", recipe, aligned.speakers.contents())
-    start = functools.cache(functools.partial(Training, recipe, aligned, is_pilot=True))
+    training = Training(recipe, aligned, is_pilot=True)
 
     def tune_arm(*arm: Any) -> dict[str, Any]:
-        return _tune_rate([start(number) for number in study.seeds(_PILOT_SPLITS)], Arm(*arm))
+        return _tune_rate(training, Arm(*arm), study.seeds(_PILOT_SPLITS))
 
     tuned = dict(zip(ARMS, study.each("arms to tune", tune_arm, ARMS), strict=True))
     rates = {arm: runs["rate"][0] for arm, runs in tuned.items()}
-
-    def train_by_clocks(number: int) -> dict[str, Any]:
-        return _train_by_clocks(start(number), rates)
-
-    clocks = study.each("splits by simulated clocks", train_by_clocks, zip(study.seeds(2)))
     return {
         "lockstep": {name_of(arm): runs for arm, runs in tuned.items()},
-        "clocks": by_key(clocks),
+        "clocks": _train_by_clocks(study, training, rates, num_splits=2),
         "tested speakers": aligned.speakers.num_tested,
     }
 
 
-def _until_stable(training: Training, arm: Arm, rate: float, shuffle: int = 0) -> dict[str, Any]:
-    """Repeats a run that diverges at ever lower rates, as section IV-B does."""
-    failed = []
-    for lowerings in range(_ATTEMPTS):
-        run = training.in_lockstep(arm, rate / RATE_FACTOR**lowerings, shuffle=shuffle)
-        if run["converged"]:
-            return run
-        failed.append(run)
-    return failed[0]  # No lower rate helps, as on data that is too hard for the network.
+def until_stable(training: Training, arm: Arm, runs: Sequence[Run]) -> list[dict[str, Any]]:
+    """Repeats the runs that diverge at ever lower rates, as section IV-B does.
+
+    If no lower rate helps, as on data that is too hard for the network, the first attempt counts.
+    """
+    results = training.in_lockstep(arm, runs)
+    for lowerings in range(1, _ATTEMPTS):
+        failed = [place for place, result in enumerate(results) if not result["converged"]]
+        lowered = [runs[x]._replace(rate=runs[x].rate / RATE_FACTOR**lowerings) for x in failed]
+        for place, result in zip(failed, training.in_lockstep(arm, lowered), strict=True):
+            if result["converged"]:
+                results[place] = result
+    return results
 
 
-def _tune_rate(trainings: list[Training], arm: Arm) -> dict[str, Any]:
+def _tune_rate(training: Training, arm: Arm, splits: Sequence[int]) -> dict[str, Any]:
     """Lowers the rate until all splits converge, and then while the first split's loss falls."""
 
     @functools.cache
-    def run(split: int, rate: float) -> dict[str, Any]:
-        return trainings[split].in_lockstep(arm, rate)
+    def run(rate: float) -> dict[str, Any]:
+        return by_key(training.in_lockstep(arm, [Run(split, rate) for split in splits]))
 
-    splits = range(len(trainings))
-    chosen = _CANDIDATE_RATES[-1]
     for rate, lower in itertools.pairwise(_CANDIDATE_RATES):
-        is_stable = all(run(split, rate)["converged"] for split in splits)
-        if is_stable and run(0, rate)["mean"] < run(0, lower)["mean"]:
-            chosen = rate
-            break
-    return by_key([run(split, chosen) for split in splits])
+        if all(run(rate)["converged"]) and run(rate)["mean"][0] < run(lower)["mean"][0]:
+            return run(rate)
+    return run(_CANDIDATE_RATES[-1])
 
 
-def _train_by_clocks(training: Training, rates: Mapping[Arm, float]) -> dict[str, Any]:
+def _train_by_clocks(
+    study: Trials, training: Training, rates: Mapping[Arm, float], num_splits: int
+) -> dict[str, Any]:
     """Trains each variant for one time, with "equally fast" workers and with "one slow"."""
     horizon = EPOCHS * (training.recipe.epoch // LARGE)
-    runs = {}
+
+    def train(clocks: Clocks, runs: Sequence[Run]) -> list[dict[str, Any]]:
+        # The schedule ends where the equally fast workers get in that time.
+        equal = clocks._replace(slower=1).simulate()
+        steps = int(asynchrony.traces.summarize(equal).updates.mean())
+        return training.by_clocks(clocks, LARGE, runs, steps)
+
+    paces, results = {"equally fast": 1, "one slow": SLOWER}, {}
     for scheme in VARIANTS:
         # The rate was tuned in lockstep, where no gradient is stale, so it gets a margin.
         rate = rates[Arm(scheme, 16, LARGE)] / RATE_FACTOR
-        equal, slowed = simulate(scheme, 1, horizon), simulate(scheme, SLOWER, horizon)
-        # The schedule ends where the equally fast workers get in that time.
-        steps = int(asynchrony.traces.summarize(equal).updates.mean())
-        runs[scheme] = {
-            "equally fast": training.by_clocks(equal, LARGE, rate, steps),
-            "one slow": training.by_clocks(slowed, LARGE, rate, steps),
-        }
-    return runs
-
-
-@functools.cache
-def simulate(name: str, slower: int, horizon: int) -> Any:
-    """Simulates the events of a variant with 16 workers; they are the same for all splits."""
-    scheme = {
-        "fixed ring": schemes.Ring(),
-        "random ring": schemes.Ring(randomized=True),
-        "delay-by-one": schemes.Synchronous(topology.complete(16), order="awc"),
-    }[name]
-    paces = stragglers.straggler(16, slower, variation=VARIATION)
-    return asynchrony.simulate(scheme, paces, horizon=horizon, link=_LINK, num_bytes=1.0)
+        cases = [
+            (Clocks(scheme, slower, horizon), Run(number, rate))
+            for slower in paces.values()
+            for number in study.seeds(num_splits)
+        ]
+        runs = study.each_mapped(f"runs by simulated clocks: {scheme}", train, cases)
+        results[scheme] = by_setting(paces, runs)
+    return results
 
 
 def _measure_slowdowns(scheme: str) -> list[float]:
     """Returns the time of an epoch with one worker at each of `DELAYS`, over that without."""
-    traces = (simulate(scheme, slower, _TIMED) for slower in (1, *DELAYS))
+    traces = (Clocks(scheme, slower, _TIMED).simulate() for slower in (1, *DELAYS))
     equal, *slowed = (asynchrony.traces.summarize(trace).throughput for trace in traces)
     return [equal / throughput for throughput in slowed]

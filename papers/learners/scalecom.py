@@ -6,7 +6,7 @@ both rates. Every array is compressed. Each method chooses its learning rate in 
 
 import dataclasses
 import functools
-import itertools
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from ...core.gradient_compression import clt_k, error_feedback, local_top_k
 from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
 from ..claims import UNREAD, Claim, Control, Row, over_range, over_seeds
+from ..mapped_runs import map_runs
 from ..recognizers import dblstm
 from ..recognizers.fusion_data import MANIFEST, TEXT
 from ..trials import Trials
@@ -82,19 +83,21 @@ _NOISE_DRAWS = 400  # their mean agreement is then known to a tenth of a point
 _WEIGHTS: Any = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # to count bytes and operations
 
 
-@jax.jit(static_argnames=("network", "num_learners", "rate", "beta", "steps"))
 def train(
-    network: TaskModel,
+    run: tuple[Any, jax.Array],
     rows: Rows,
-    learning_rate: float,
-    key: jax.Array,
     *,
+    network: TaskModel,
     num_learners: int,
     rate: int,
     beta: float,
     steps: int,
 ) -> tuple[Any, jax.Array]:
-    """Returns trained weights, and the share of a leader's last choice that the mean would make."""
+    """Returns trained weights, and the share of a leader's last choice that the mean would make.
+
+    A run is a learning rate and a key.
+    """
+    learning_rate, key = run
     warmup = steps // 20  # in which ScaleCom sends dense gradients, as in the paper
     schedule = optax.warmup_cosine_decay_schedule(0.0, 1.0, warmup, steps)
     optimizer = optax.sgd(lambda step: learning_rate * schedule(step))
@@ -117,42 +120,45 @@ def _advance(
     network: TaskModel, rows: Rows, optimizer: Any, batch_shape: Any, carry: Any, key: jax.Array
 ) -> tuple[Any, None]:
     """Takes one step of all learners, for ``jax.lax.scan``."""
+    # All learners have the same weights, so one copy serves; the residuals are their own.
+    params, states = carry
 
-    def step(params: Any, state: Any, batch: Rows) -> tuple[Any, Any]:
+    def step(state: Any, batch: Rows) -> tuple[Any, Any]:
         gradients = jax.grad(tasks.loss, argnums=1)(network, params, batch)
         updates, state = optimizer.update(gradients, state, params)
         return optax.apply_updates(params, updates), state
 
     batch = rows.take(jax.random.randint(key, batch_shape, 0, len(rows.y)))
-    # All learners have the same weights, so one copy serves; the residuals are their own.
-    params, states = carry
-    params, states = jax.vmap(step, (None, 0, 0), axis_name="learner")(params, states, batch)
-    return (jax.tree.map(lambda x: x[0], params), states), None
+    copies, states = parallelize(step, batch_shape[0])(states, batch)
+    return (jax.tree.map(lambda x: x[0], copies), states), None
 
 
 def follow_agreement(
     task: Task, num_learners: int, learning_rate: float, seeds: range
 ) -> dict[str, list[float]]:
     """Measures the agreement [seeds] at the steps of `COURSE`, without dense steps or schedule."""
-    optimizer = optax.chain(scalecom(RATES[0], 1.0, dense=False), optax.sgd(learning_rate))
+    options = {"network": task.network, "num_learners": num_learners, "rate": learning_rate}
+    courses = map_runs(_follow, map(jax.random.key, seeds), jax.device_put(task.train), **options)
+    return dict(zip(map(str, COURSE), np.transpose(list(courses)).tolist(), strict=True))
 
-    @jax.jit
-    def go_on(rows: Rows, carry: Any, key: jax.Array, first: int, last: int) -> Any:
-        def step(number: jax.Array, carry: Any) -> Any:
-            own_key = jax.random.fold_in(key, number)
-            return _advance(task.network, rows, optimizer, (num_learners, ROWS), carry, own_key)[0]
 
-        params, states = jax.lax.fori_loop(first, last, step, carry)
+def _follow(
+    key: jax.Array, rows: Rows, *, network: TaskModel, num_learners: int, rate: float
+) -> jax.Array:
+    """Returns one seed's agreement at the steps of `COURSE`; `rate` is the learning rate."""
+    optimizer = optax.chain(scalecom(RATES[0], 1.0, dense=False), optax.sgd(rate))
+
+    def step(number: jax.Array, carry: Any) -> Any:
+        own_key = jax.random.fold_in(key, number)
+        return _advance(network, rows, optimizer, (num_learners, ROWS), carry, own_key)[0]
+
+    def go_on(carry: Any, first_and_last: Any) -> Any:
+        params, states = jax.lax.fori_loop(*first_and_last, step, carry)
         return (params, states), agreement(states[0].residual, RATES[0])
 
-    course = {str(step): [] for step in COURSE}
-    for key in map(jax.random.key, seeds):
-        params = task.network.init(key)
-        carry = params, replicate(optimizer.init(params), num_learners)
-        for first, last in itertools.pairwise((0, *COURSE)):
-            carry, share = go_on(task.train, carry, key, first, last)
-            course[str(last)].append(float(share))
-    return course
+    params = network.init(key)
+    start = params, replicate(optimizer.init(params), num_learners)
+    return jax.lax.scan(go_on, start, (jnp.array((0, *COURSE[:-1])), jnp.array(COURSE)))[1]
 
 
 def agreement(residuals: Any, rate: int) -> jax.Array:
@@ -265,12 +271,16 @@ def _compare_rates(
 
 
 def _run(
-    task: Task, num_learners: int, beta: float, steps: int, rate: int, step_size: float, seed: int
-) -> dict[str, Any]:
+    task: Task, num_learners: int, beta: float, method: tuple[int, int], runs: list[Any]
+) -> Iterator[dict[str, Any]]:
+    """Trains a method, its steps and its rate, with each pair of a learning rate and a seed."""
+    steps, rate = method
     options = {"num_learners": num_learners, "rate": rate, "beta": beta, "steps": steps}
-    params, share = train(task.network, task.train, step_size, jax.random.key(seed), **options)
-    dev, test = (tasks.accuracy(task.network, params, rows) for rows in (task.dev, task.test))
-    return {"dev": dev, "test": test, "agreement": share}
+    keyed = [(np.float32(learning_rate), jax.random.key(seed)) for learning_rate, seed in runs]
+    rows = jax.device_put(task.train)
+    for params, share in map_runs(train, keyed, rows, network=task.network, **options):
+        dev, test = (tasks.accuracy(task.network, params, x) for x in (task.dev, task.test))
+        yield {"dev": dev, "test": test, "agreement": share}
 
 
 def _count_bytes(numbers: tuple[int, ...]) -> dict[str, list[float]]:

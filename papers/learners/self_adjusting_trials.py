@@ -7,7 +7,8 @@ workers that all average, and the CNN and the DBLSTM have 16 that average in ran
 
 import dataclasses
 import functools
-from collections.abc import Callable, Mapping
+import itertools
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -15,13 +16,14 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ... import average, replicate
+from ... import average, parallelize, replicate
 from ...core.training import landscape
+from ..mapped_runs import map_runs
 from ..recognizers import dblstm
-from ..trials import Trials, by_key
+from ..trials import Trials, by_key, by_setting
 from . import tasks, workers
 from .tasks import Rows, Task
-from .workers import Arm, Recipe, Training
+from .workers import Arm, Recipe, Run, Training
 
 METHODS = ("SSGD", "DPSGD")
 ARMS = {  # of DPSGD; SSGD has the same workers and batch
@@ -67,38 +69,37 @@ def measure(
     study = trials.of("dpsgd", (plan.recipe, plan.steps, plan.first_rates, is_pilot), contents)
     offset = _PILOT_SEEDS if is_pilot else 0
 
-    def search_speech(number: int) -> dict[str, float]:
-        training = Training(plan.recipe, aligned, number, is_pilot=is_pilot)
+    training = Training(plan.recipe, aligned, is_pilot=is_pilot)
 
-        def converges(method: str, rate: float) -> bool:
-            return training.in_lockstep(_arm_of("DBLSTM", method), rate)["converged"]
+    def converge(name: str, method: str, runs: Sequence[Run]) -> list[bool]:
+        arm = _arm_of(name, method)
+        if name == "DBLSTM":
+            return [result["converged"] for result in training.in_lockstep(arm, runs)]
+        return _converge(_Small(digits if name == "MLP" else images, arm, plan.steps), runs)
 
-        return _search_both(converges, plan.first_rates["DBLSTM"], number)
+    def search(name: str, seeds: Sequence[int]) -> list[dict[str, float]]:
+        # Each seed shifts the grid, so that its rounding averages out.
+        shifts = [RATE_FACTOR ** np.random.default_rng(x).uniform(-0.5, 0.5) for x in seeds]
+        runs = [Run(x, s * plan.first_rates[name]) for x, s in zip(seeds, shifts, strict=True)]
+        limits = [find_highest_stable(functools.partial(converge, name, x), runs) for x in METHODS]
+        return [dict(zip(METHODS, pair, strict=True)) for pair in zip(*limits, strict=True)]
 
-    def search_images(name: str, seed: int) -> dict[str, float]:
-        task = digits if name == "MLP" else images
+    def diagnose(method: str, seeds: Sequence[int]) -> list[dict[str, Any]]:
+        return _diagnose(_Small(digits, _arm_of("MLP", method), 2 * plan.steps), seeds)
 
-        def converges(method: str, rate: float) -> bool:
-            return _converges(_Small(task, _arm_of(name, method), plan.steps), rate, seed + offset)
-
-        return _search_both(converges, plan.first_rates[name], seed + offset)
-
-    def diagnose(seed: int) -> dict[str, Any]:
-        runs = {x: _Small(digits, _arm_of("MLP", x), 2 * plan.steps) for x in METHODS}
-        return {method: _diagnose(run, seed + offset) for method, run in runs.items()}
-
-    splits, seeds = study.seeds(plan.splits), study.seeds(plan.splits * plan.seeds_per_split)
+    splits = study.seeds(plan.splits)
+    seeds = [seed + offset for seed in study.seeds(plan.splits * plan.seeds_per_split)]
     searches = {
-        name: study.each(f"seeds of the {name}", search_images, [(name, seed) for seed in seeds])
-        for name in ("MLP", "CNN")
+        name: study.each_mapped(f"seeds of the {name}", search, [(name, x) for x in numbers])
+        for name, numbers in (("MLP", seeds), ("CNN", seeds), ("DBLSTM", splits))
     }
-    diagnoses = study.each("seeds to diagnose", diagnose, zip(splits))
-    searches["DBLSTM"] = study.each("splits of the DBLSTM", search_speech, zip(splits))
+    cases = itertools.product(METHODS, seeds[: plan.splits])
+    diagnoses = study.each_mapped("runs to diagnose", diagnose, cases)
     return {
         "data": f"{aligned.speakers.name}; {images_name}; scikit-learn's digits",
         "recipe": dataclasses.asdict(plan.recipe),
         "stable": {name: by_key(found) for name, found in searches.items()},
-        "diagnoses": by_key(diagnoses),
+        "diagnoses": by_setting(METHODS, diagnoses),
     }
 
 
@@ -106,97 +107,105 @@ def _arm_of(network: str, method: str) -> Arm:
     return ARMS[network]._replace(scheme="synchronous") if method == "SSGD" else ARMS[network]
 
 
-def _search_both(
-    converges: Callable[[str, float], bool], first_rate: float, seed: int
-) -> dict[str, float]:
-    """Returns each method's highest stable rate."""
-    # Each seed shifts the grid, so that its rounding averages out.
-    shift = RATE_FACTOR ** np.random.default_rng(seed).uniform(-0.5, 0.5)
-    return {
-        method: find_highest_stable(functools.partial(converges, method), shift * first_rate)
-        for method in METHODS
-    }
-
-
-def find_highest_stable(converges: Callable[[float], bool], rate: float) -> float:
+def find_highest_stable(
+    converge: Callable[[Sequence[Run]], Sequence[bool]], runs: Sequence[Run]
+) -> list[float]:
     """Raises a stable rate until the next one fails, or lowers an unstable one until it converges.
 
-    Returns NaN if no rate within `_LONGEST_SEARCH` steps is such a limit.
+    The searches of all runs advance together. One that finds no limit within `_LONGEST_SEARCH`
+    steps gives NaN.
     """
-    is_stable = converges(rate)
+    was_stable = converge(runs)
+    limits, searching = [np.nan] * len(runs), dict(enumerate(runs))
     for _ in range(_LONGEST_SEARCH):
-        neighbor = rate * RATE_FACTOR if is_stable else rate / RATE_FACTOR
-        if converges(neighbor) != is_stable:
-            return min(rate, neighbor)
-        rate = neighbor
-    return np.nan
+        neighbors = {
+            place: run._replace(
+                rate=run.rate * RATE_FACTOR if was_stable[place] else run.rate / RATE_FACTOR
+            )
+            for place, run in searching.items()
+        }
+        are_stable = converge(list(neighbors.values()))
+        for (place, neighbor), is_stable in zip(neighbors.items(), are_stable, strict=True):
+            if is_stable == was_stable[place]:
+                searching[place] = neighbor
+            else:
+                limits[place] = min(searching.pop(place).rate, neighbor.rate)
+        if not searching:
+            break
+    return limits
 
 
-@jax.jit(static_argnames=("network", "arm", "diagnoses"))
 def _train(
-    network: Any,
-    arm: Arm,
-    rate: float,
-    rows: Rows,
-    order: np.ndarray,
-    key: jax.Array,
-    *,
-    warmup: int,
-    diagnoses: bool = False,
+    run: Any, rows: Rows, *, network: Any, arm: Arm, warmup: int, diagnoses: bool = False
 ) -> tuple[Any, Any]:
-    """Trains on the rows of `order`, ``[steps, workers, rows]``.
+    """Trains a run: a key, a rate, and the numbers of its rows ``[steps, workers, rows]``.
 
     Returns all workers' weights, and with `diagnoses` effective / nominal rate ``[steps]``.
     """
+    key, rate, order = run
     gradient = jax.grad(functools.partial(tasks.loss, network))
     sgd = optax.sgd(lambda step: rate * jnp.minimum(1.0, (step + 1) / warmup))
     optimizer = workers.make_optimizer(arm.scheme, sgd, arm.workers)
-    update = jax.vmap(optimizer.update, axis_name="learner")
-    relative_rate = functools.partial(landscape.effective_learning_rate, learning_rate=1.0)
 
     def step(carry: Any, chosen: Any) -> tuple[Any, Any]:
-        params, state = carry
-        gradients = jax.vmap(gradient)(params, rows.take(chosen))
-        effective = None
-        if diagnoses:
-            true = gradient(average(params), rows)
-            effective = jax.vmap(relative_rate, (0, None), axis_name="learner")(gradients, true)[0]
-        updates, state = update(gradients, state, params)
-        return (optax.apply_updates(params, updates), state), effective
+        true = gradient(average(carry[0]), rows) if diagnoses else None
+
+        def of_worker(params: Any, state: Any, chosen: Any) -> Any:
+            gradients, effective = gradient(params, rows.take(chosen)), None
+            if diagnoses:
+                effective = landscape.effective_learning_rate(gradients, true, learning_rate=1.0)
+            updates, state = optimizer.update(gradients, state, params)
+            return (optax.apply_updates(params, updates), state), effective
+
+        return parallelize(of_worker, arm.workers)(*carry, chosen)
 
     start = network.init(key)
     carry = replicate((start, optimizer.init(start)), arm.workers)
     (params, _), effective = jax.lax.scan(step, carry, order)
-    return params, effective
+    return params, effective[:, 0] if diagnoses else None  # all workers find the same
 
 
-def _draw_order(run: _Small, seed: int) -> np.ndarray:
-    """Draws the numbers of all batches' rows, ``[steps, workers, rows]``."""
-    shape = run.steps, run.arm.workers, run.arm.batch // run.arm.workers
-    return np.random.default_rng(seed).integers(len(run.task.train.y), size=shape)
+def _train_each(
+    small: _Small, runs: Sequence[Run], *, stop: int | None = None, **options: Any
+) -> Iterator[tuple[Any, Any]]:
+    """Yields what `_train` returns for each run, whose split is its seed; `stop` ends it early."""
+    network, rows, arm = small.task.network, small.task.train, small.arm
+    shape = small.steps, arm.workers, arm.batch // arm.workers
+
+    def prepare(run: Run) -> Any:
+        order = np.random.default_rng(run.split).integers(len(rows.y), size=shape)
+        return jax.random.key(run.split), np.float32(run.rate), order[:stop]
+
+    return map_runs(
+        _train, map(prepare, runs), jax.device_put(rows), network=network, arm=arm, **options
+    )
 
 
-def _converges(run: _Small, rate: float, seed: int) -> bool:
-    network, rows = run.task.network, run.task.train
-    order, key = _draw_order(run, seed), jax.random.key(seed)
-    params, _ = _train(network, run.arm, rate, rows, order, key, warmup=run.steps // 5)
-    loss = tasks.loss(network, jax.jit(average)(params), rows)
-    return workers.has_converged(float(loss), run.task.classes)
+def _converge(small: _Small, runs: Sequence[Run]) -> list[bool]:
+    network, rows = small.task.network, small.task.train
+    trained = _train_each(small, runs, warmup=small.steps // 5)
+    losses = [tasks.loss(network, jax.jit(average)(params), rows) for params, _ in trained]
+    return [workers.has_converged(float(loss), small.task.classes) for loss in losses]
 
 
-def _diagnose(run: _Small, seed: int) -> dict[str, Any]:
+def _diagnose(small: _Small, seeds: Sequence[int]) -> list[dict[str, Any]]:
     """Measures the effective rate without a warm-up, and the smoothing early in training."""
-    network, rows = run.task.network, run.task.train
-    order, key = _draw_order(run, seed), jax.random.key(seed)
-    train = functools.partial(_train, network, run.arm, DIAGNOSED_RATE, rows, warmup=1)
-    _, effective = train(order, key, diagnoses=True)
-    early, _ = train(order[: run.steps // 20], key)
-    rates = np.reshape(effective, (-1, EVERY)).mean(axis=1)
-    return {
-        "effective_rate": np.float64(rates).round(3),
-        "smoothing": smoothing(network, early, rows, DIAGNOSED_RATE),
-        "gaussian": smoothing(network, _as_gaussian(early, key), rows, DIAGNOSED_RATE),
-    }
+    network, rows = small.task.network, small.task.train
+    runs = [Run(seed, DIAGNOSED_RATE) for seed in seeds]
+    whole = _train_each(small, runs, warmup=1, diagnoses=True)
+    beginnings = _train_each(small, runs, warmup=1, stop=small.steps // 20)
+    results = []
+    for seed, (_, effective), (early, _) in zip(seeds, whole, beginnings, strict=True):
+        rates = np.reshape(effective, (-1, EVERY)).mean(axis=1)
+        scattered = _as_gaussian(early, jax.random.key(seed))
+        results.append(
+            {
+                "effective_rate": np.float64(rates).round(3),
+                "smoothing": smoothing(network, early, rows, DIAGNOSED_RATE),
+                "gaussian": smoothing(network, scattered, rows, DIAGNOSED_RATE),
+            }
+        )
+    return results
 
 
 @jax.jit(static_argnums=0)

@@ -1,11 +1,11 @@
 """A fair comparison of methods: each chooses its own learning rate, and then repeats with it."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from ..trials import Trials, by_key
+from ..trials import Trials, by_setting
 
 
 class Tuned(NamedTuple):
@@ -19,7 +19,7 @@ class Tuned(NamedTuple):
 def tune_and_repeat(
     study: Trials,
     doing: str,
-    run: Callable[..., dict[str, Any]],
+    run: Callable[..., Iterable[dict[str, Any]]],
     methods: Mapping[Any, tuple[Any, ...]],
     *,
     learning_rates: Sequence[float],
@@ -31,15 +31,18 @@ def tune_and_repeat(
     Args:
         study: where the runs are kept.
         doing: what the runs are, for the user.
-        run: ``run(*arguments, learning_rate, seed)`` trains once, and returns its results by name.
+        run: ``run(arguments, runs)`` trains each pair of a learning rate and a seed, and returns
+            each one's results by name.
         methods: the `arguments` of each method, by its name.
         learning_rates: the candidates, the same for all methods.
         seeds: the number of runs at the chosen rate.
         cost: of a run's results, on development rows; the lowest wins.
     """
     first = study.first_seed
-    cases = [(*arguments, rate, first) for arguments in methods.values() for rate in learning_rates]
-    costs = [cost(results) for results in study.each(doing, run, cases)]
+    cases = [
+        (arguments, (rate, first)) for arguments in methods.values() for rate in learning_rates
+    ]
+    costs = [cost(results) for results in study.each_mapped(doing, run, cases)]
     costs = np.reshape(costs, (len(methods), len(learning_rates)))
     # A run that diverged has the cost NaN, which `argmin` would take for the lowest.
     best = np.nan_to_num(costs, nan=np.inf).argmin(axis=1).tolist()
@@ -47,12 +50,10 @@ def tune_and_repeat(
 
     # The runs of the first seed are among those above, and are only looked up.
     cases = [
-        (*methods[name], chosen[name], seed) for name in methods for seed in study.seeds(seeds)
+        (methods[name], (chosen[name], seed)) for name in methods for seed in study.seeds(seeds)
     ]
-    runs = study.each(doing, run, cases)
+    runs = by_setting(methods, study.each_mapped(doing, run, cases))
     return {
-        name: Tuned(
-            chosen[name], by_key(runs[place * seeds : (place + 1) * seeds]), costs[place].tolist()
-        )
+        name: Tuned(chosen[name], runs[name], costs[place].tolist())
         for place, name in enumerate(methods)
     }

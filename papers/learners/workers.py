@@ -10,6 +10,7 @@ Equally fast workers take that step in lockstep, as an optax transform. For work
 
 import dataclasses
 import functools
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -17,14 +18,18 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ... import average, delay_by_one, dpsgd, replicate, speech, topology
+from ... import average, delay_by_one, dpsgd, parallelize, replicate, speech, topology
 from ...core import asynchrony, gossip
+from ...core.asynchrony import schemes, stragglers
+from ..mapped_runs import map_runs
 from ..recognizers import dblstm
 from ..recognizers.dblstm import NO_TARGET, SEGMENT, AlignedSpeech, Frames
 
 EPOCHS, WARMUP_EPOCHS = 16, 10  # section IV-C of arXiv:2110.11199
 ATC = ", ATC"  # ends the name of a scheme that averages after the update; the papers average before
+VARIATION = 0.1  # of the simulated time of a gradient
 
+_LINK = stragglers.Link(bandwidth=2.0)  # sending the weights twice takes as long as a gradient
 _TOPOLOGIES = {
     "fixed ring": topology.ring,
     "random ring": functools.partial(topology.random_ring, seed=0),
@@ -53,6 +58,37 @@ class Arm(NamedTuple):
     batch: int  # segments of all workers together
 
 
+class Run(NamedTuple):
+    """What may differ between the runs of an arm that are mapped together."""
+
+    split: int  # of the speakers; also the seed
+    rate: float  # the peak learning rate
+    shuffle: int = 0  # in lockstep, arms of one batch size get the same batches unless it differs
+
+
+class Clocks(NamedTuple):
+    """Sixteen workers in simulated time."""
+
+    scheme: str  # "fixed ring", "random ring" or "delay-by-one"
+    slower: int  # factor by which one worker is slower than the others
+    horizon: int  # the duration, in gradients of a normal worker
+
+    def simulate(self) -> asynchrony.traces.Trace:
+        """Returns the events, which are the same for all splits."""
+        return _simulate(*self)
+
+
+@functools.cache
+def _simulate(name: str, slower: int, horizon: int) -> asynchrony.traces.Trace:
+    scheme = {
+        "fixed ring": schemes.Ring(),
+        "random ring": schemes.Ring(randomized=True),
+        "delay-by-one": schemes.Synchronous(topology.complete(16), order="awc"),
+    }[name]
+    paces = stragglers.straggler(16, slower, variation=VARIATION)
+    return asynchrony.simulate(scheme, paces, horizon=horizon, link=_LINK, num_bytes=1.0)
+
+
 def schedule(epoch: Any) -> jax.Array:
     """Returns the share of the peak rate after a fractional number of epochs (section IV-B)."""
     rising = 0.1 + 0.9 * epoch / WARMUP_EPOCHS  # the paper's goes from 0.32 to 3.2
@@ -78,58 +114,72 @@ def has_converged(loss: float, num_classes: int) -> bool:
 
 
 class Training:
-    """Runs on one split of the speakers, which all start from the same weights."""
+    """Runs on splits of the speakers. All runs of a split start from the same weights."""
 
-    def __init__(self, recipe: Recipe, data: AlignedSpeech, number: int, *, is_pilot: bool):
-        self.recipe, self.seed = recipe, number
-        self.split = data.speakers.split(number, is_pilot=is_pilot)
-        self.frames = _without_deltas(data.frames_of(self.split.train_indices))
-        self.held_out = _without_deltas(data.frames_of(self.split.test_indices))
-        config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.0)
-        self.model: Any = speech.AcousticModel(config, data.alignment.num_pdfs)
-        self.start = _init(self.model, jax.random.key(number))
+    def __init__(self, recipe: Recipe, data: AlignedSpeech, *, is_pilot: bool):
+        self.recipe, self._data = recipe, data
+        self.split = functools.cache(functools.partial(data.speakers.split, is_pilot=is_pilot))
 
-    def in_lockstep(self, arm: Arm, rate: float, *, shuffle: int = 0) -> dict[str, Any]:
-        """Returns the result of `score`, the "rate", and a sample's loss by epoch as the "curve".
+    @functools.cached_property  # The alignment is made only if a trial is missing.
+    def model(self) -> Any:
+        """The network."""
+        layers, cells = self.recipe.layers, self.recipe.cells
+        config = speech.AcousticModelConfig(layers, cells, cells, dropout=0.0)
+        return speech.AcousticModel(config, self._data.alignment.num_pdfs)
 
-        Arms of one batch size get the same batches, unless `shuffle` differs.
-        """
-        generator = np.random.default_rng([self.seed, shuffle])
-        sample = self.held_out.draw_segments(np.random.default_rng(0), _SCORED_AT_ONCE)
+    @functools.cached_property
+    def _frames(self) -> tuple[jax.Array, jax.Array]:
+        return self._data.on_device(_FEATURES)
+
+    def in_lockstep(self, arm: Arm, runs: Sequence[Run]) -> list[dict[str, Any]]:
+        """Returns each run's `score`, its "rate", and a sample's loss by epoch as the "curve"."""
         steps = self.recipe.epoch // arm.batch
-        rates = rate * np.asarray(schedule(np.arange(EPOCHS * steps) / steps), np.float32)
-        state = make_optimizer(arm.scheme, optax.sgd(rate), arm.workers).init(self.start)
-        weights, state = replicate((self.start, state), arm.workers)
-        curve = []
-        for rates_of_epoch in rates.reshape(EPOCHS, steps):
-            for step_rate in rates_of_epoch:
-                batch = self.frames.draw_segments(generator, arm.workers, arm.batch // arm.workers)
-                gradients = jax.block_until_ready(_gradients(self.model, weights, batch))
-                weights, state = _update(arm.scheme, weights, state, gradients, step_rate)
-            curve.append(round(float(_losses(self.model, weights, *sample).mean()), 3))
-            if not curve[-1] < _HOPELESS:  # NaN too
-                break
-        curve = np.pad(np.fmin(curve, _HOPELESS), (0, EPOCHS - len(curve)), "edge")
-        return self.score(weights) | {"curve": curve, "rate": round(rate, 2)}
+        shares = np.asarray(schedule(np.arange(EPOCHS * steps) / steps), np.float32)
+        shape = EPOCHS, steps, arm.workers, arm.batch // arm.workers
 
-    def by_clocks(self, trace: Any, batch: int, rate: float, steps: int) -> dict[str, Any]:
+        def prepare(run: Run) -> Any:
+            split = self.split(run.split)
+            generator = np.random.default_rng([run.split, run.shuffle])
+            draws = self._data.draw(split.train_indices, generator, *shape)
+            rates = np.float32(run.rate * shares).reshape(EPOCHS, steps)
+            return self._start(run.split), draws, rates, self._sample(split.test_indices)
+
+        options = {"model": self.model, "scheme": arm.scheme}
+        trained = map_runs(train_in_lockstep, map(prepare, runs), self._frames, **options)
+        return [
+            self.score(weights, run.split)
+            | {"curve": np.float64(curve).round(3), "rate": round(run.rate, 2)}
+            for run, (weights, curve) in zip(runs, trained, strict=True)
+        ]
+
+    def by_clocks(
+        self, clocks: Clocks, batch: int, runs: Sequence[Run], steps: int
+    ) -> list[dict[str, Any]]:
         """Trains in the order of a trace, with a schedule that spans `steps` of all workers."""
+        trace = clocks.simulate()
         # Every worker gets as many batches as the fastest one needs.
         updates = asynchrony.traces.summarize(trace).updates.max()
         shape = trace.num_learners, max(updates, 1), batch // trace.num_learners
-        batches = self.frames.draw_segments(np.random.default_rng(self.seed), *shape)
-        weights, key = replicate(self.start, trace.num_learners), jax.random.key(self.seed)
-        gradient, sgd = _make_worker(self.model, rate, steps)
-        state, _ = asynchrony.replay(trace, gradient, sgd, weights, key, batches=batches)
-        return self.score(state.params)
 
-    def score(self, weights: Any) -> dict[str, Any]:
-        """Returns each held-out speaker's summed "loss" under the workers' mean weights.
+        def prepare(run: Run) -> Any:
+            indices, generator = (
+                self.split(run.split).train_indices,
+                np.random.default_rng(run.split),
+            )
+            return self._start(run.split), self._data.draw(indices, generator, *shape), run.rate
+
+        options = {"model": self.model, "clocks": clocks, "steps": steps}
+        trained = map_runs(_train_by_clocks, map(prepare, runs), self._frames, **options)
+        return [self.score(weights, run.split) for run, weights in zip(runs, trained, strict=True)]
+
+    def score(self, weights: Any, number: int) -> dict[str, Any]:
+        """Returns the summed "loss" of each held-out speaker of a split.
 
         "mean" is the loss of a frame. As in the papers, it is at most that of a uniform guess.
         Whether the run has "converged" is decided on training data.
         """
-        frames = self.held_out
+        split = self.split(number)
+        frames = _without_deltas(self._data.frames_of(split.test_indices))
         missing = -len(frames.targets) % (_SCORED_AT_ONCE * SEGMENT)
         features = np.pad(frames.features, ((0, missing), (0, 0)))
         targets = np.pad(frames.targets, (0, missing), constant_values=NO_TARGET)
@@ -140,14 +190,74 @@ class Training:
         uniform = np.log(self.model.num_pdfs) * (frames.targets != NO_TARGET)
         if not losses.sum() < uniform.sum():  # NaN too
             losses = uniform
-        by_speaker = self.split.sum_by_speaker(np.bincount(frames.recordings, losses))
-        sample = self.frames.draw_segments(np.random.default_rng(0), _SCORED_AT_ONCE)
-        training_loss = float(_losses(self.model, weights, *sample).mean())
+        by_speaker = split.sum_by_speaker(np.bincount(frames.recordings, losses))
+        training_loss = _losses(self.model, weights, *self._sample(split.train_indices)).mean()
         return {
             "loss": by_speaker.round(1),
             "mean": round(float(losses.sum() / np.count_nonzero(uniform)), 4),
-            "converged": has_converged(training_loss, self.model.num_pdfs),
+            "converged": has_converged(float(training_loss), self.model.num_pdfs),
         }
+
+    def _start(self, number: int) -> Any:
+        return _init(self.model, jax.random.key(number))
+
+    def _sample(self, indices: np.ndarray) -> tuple[Any, Any]:
+        draws = self._data.draw(indices, np.random.default_rng(0), _SCORED_AT_ONCE)
+        return jax.jit(dblstm.take_segments)(self._frames, *draws)
+
+
+def train_in_lockstep(run: Any, frames: Any, *, model: Any, scheme: str) -> tuple[Any, jax.Array]:
+    """Returns the workers' mean weights, and a held-out sample's loss after each epoch.
+
+    Args:
+        run: the initial weights, `Draws` whose starts are ``[epochs, steps, workers, segments]``,
+            the learning rates ``[epochs, steps]``, and the sample's features and targets.
+        frames: of all recordings.
+        model: the network.
+        scheme: as in `Arm`.
+    """
+    start, (positions, starts), rates, sample = run
+    num_epochs, _, num_workers, _ = starts.shape
+
+    def step(carry: Any, inputs: Any) -> tuple[Any, None]:
+        starts, rate = inputs
+        optimizer = make_optimizer(scheme, optax.sgd(rate), num_workers)
+
+        def of_worker(weights: Any, state: Any, starts: jax.Array) -> Any:
+            gradients = _gradient(model, frames, positions, weights, starts)
+            updates, state = optimizer.update(gradients, state, weights)
+            return optax.apply_updates(weights, updates), state
+
+        return parallelize(of_worker, num_workers)(*carry, starts), None
+
+    def train_epoch(loop: Any) -> Any:
+        epoch, carry, curve, _ = loop
+        carry, _ = jax.lax.scan(step, carry, (starts[epoch], rates[epoch]))
+        loss = _losses(model, average(carry[0]), *sample).mean()
+        return epoch + 1, carry, curve.at[epoch].set(jnp.fmin(loss, _HOPELESS)), loss
+
+    def goes_on(loop: Any) -> jax.Array:
+        epoch, *_, loss = loop
+        return (epoch < num_epochs) & (loss < _HOPELESS)  # false for NaN too
+
+    state = make_optimizer(scheme, optax.sgd(0.0), num_workers).init(start)
+    loop = 0, replicate((start, state), num_workers), jnp.full(num_epochs, _HOPELESS), 0.0
+    _, (weights, _), curve, _ = jax.lax.while_loop(goes_on, train_epoch, loop)
+    return average(weights), curve
+
+
+def _train_by_clocks(run: Any, frames: Any, *, model: Any, clocks: Clocks, steps: int) -> Any:
+    """Returns the workers' mean weights; the run's starts are ``[workers, batches, segments]``."""
+    start, (positions, starts), rate = run
+    trace = clocks.simulate()
+    sgd = optax.sgd(lambda step: rate * schedule(EPOCHS * step / steps))
+    weights = replicate(start, trace.num_learners)
+
+    def gradient(weights: Any, starts: jax.Array, _: jax.Array) -> Any:
+        return _gradient(model, frames, positions, weights, starts)
+
+    state, _ = asynchrony.replay(trace, gradient, sgd, weights, jax.random.key(0), batches=starts)
+    return average(state.params)
 
 
 def _without_deltas(frames: Frames) -> Frames:
@@ -159,37 +269,13 @@ def _init(model: Any, key: jax.Array) -> Any:
     return model.init(key, jnp.zeros((1, SEGMENT, _FEATURES)), jnp.zeros((1, SEGMENT)))
 
 
-def _gradient(model: Any, weights: Any, segments: Any, key: jax.Array) -> Any:
-    return jax.grad(dblstm.training_loss, argnums=1)(model, weights, segments, key)
-
-
-# The gradients are compiled apart from the update, so that all schemes share their compilation.
-@jax.jit(static_argnums=0)
-def _gradients(model: Any, weights: Any, batch: Any) -> Any:
-    """Returns each worker's gradient at its own weights; all arrays are ``[workers, ...]``."""
+def _gradient(model: Any, frames: Any, positions: Any, weights: Any, starts: Any) -> Any:
+    segments = dblstm.take_segments(frames, positions, starts)
     unused_key = jax.random.key(0)  # there is no dropout
-    return jax.lax.map(lambda x: _gradient(model, x[0], x[1], unused_key), (weights, batch))
+    return jax.grad(dblstm.training_loss, argnums=1)(model, weights, segments, unused_key)
 
 
 @jax.jit(static_argnums=0)
-def _update(scheme: str, weights: Any, state: Any, gradients: Any, rate: Any) -> Any:
-    optimizer = make_optimizer(scheme, optax.sgd(rate), len(jax.tree.leaves(weights)[0]))
-    updates, state = jax.vmap(optimizer.update, axis_name="learner")(gradients, state, weights)
-    return optax.apply_updates(weights, updates), state
-
-
 def _losses(model: Any, weights: Any, features: Any, targets: Any) -> jax.Array:
-    """Returns the loss of each frame under the mean of the workers' weights."""
-    return _losses_of_one(model, jax.jit(average)(weights), features, targets)
-
-
-@jax.jit(static_argnums=0)
-def _losses_of_one(model: Any, weights: Any, features: Any, targets: Any) -> jax.Array:
+    """Returns the loss of each frame."""
     return dblstm.cross_entropy(model.apply(weights, features, jnp.zeros(targets.shape)), targets)
-
-
-@functools.cache  # `replay` compiles anew for new functions
-def _make_worker(model: Any, rate: float, steps: int) -> tuple[Any, optax.GradientTransformation]:
-    """Returns a worker's function of gradients, and its optimizer."""
-    sgd = optax.sgd(lambda step: rate * schedule(EPOCHS * step / steps))
-    return functools.partial(_gradient, model), sgd

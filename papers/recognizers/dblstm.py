@@ -8,7 +8,7 @@ are also computed once, and all batches have one shape, so that a training run t
 import dataclasses
 import functools
 import importlib.resources
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -43,9 +43,26 @@ class Frames:
 
         A segment may run across the silence between two recordings.
         """
-        starts = generator.integers(len(self.targets) - SEGMENT + 1, size=shape)
-        chosen = starts[..., None] + np.arange(SEGMENT)
+        chosen = _draw_starts(generator, len(self.targets), shape)[..., None] + np.arange(SEGMENT)
         return self.features[chosen], self.targets[chosen]
+
+
+class Draws(NamedTuple):
+    """The random segments of a run as indices, whose shapes are the same for all splits."""
+
+    positions: Any  # [frames of all recordings] of the split's frames among those; then zeros
+    starts: Any  # [...] of the segments, among the split's frames
+
+
+def take_segments(frames: tuple[Any, Any], positions: Any, starts: Any) -> tuple[Any, Any]:
+    """Returns what `Frames.draw_segments` does, from `AlignedSpeech.on_device` and `Draws`."""
+    features, targets = frames
+    chosen = positions[jnp.add(*jnp.broadcast_arrays(starts[..., None], jnp.arange(SEGMENT)))]
+    return features[chosen], targets[chosen]
+
+
+def _draw_starts(generator: np.random.Generator, num_frames: int, shape: Any) -> np.ndarray:
+    return generator.integers(num_frames - SEGMENT + 1, size=shape, dtype=np.int32)
 
 
 class AlignedSpeech:
@@ -64,6 +81,19 @@ class AlignedSpeech:
         features, targets = zip(*(self._by_index[index] for index in indices), strict=True)
         recordings = np.repeat(np.arange(len(targets)), [len(x) for x in targets])
         return Frames(np.concatenate(features), np.concatenate(targets), recordings)
+
+    def on_device(self, num_features: int | None = None) -> tuple[jax.Array, jax.Array]:
+        """Returns the first features, and the targets, of all recordings' frames."""
+        frames = self.frames_of(np.arange(len(self._by_index)))
+        return jnp.asarray(frames.features[:, :num_features]), jnp.asarray(frames.targets)
+
+    def draw(self, indices: np.ndarray, generator: np.random.Generator, *shape: int) -> Draws:
+        """Draws the segments that ``frames_of(indices).draw_segments`` would, without copying."""
+        lengths = [len(self._by_index[index][1]) for index in range(len(self._by_index))]
+        ends = np.cumsum(lengths)
+        positions = np.concatenate([np.arange(ends[i] - lengths[i], ends[i]) for i in indices])
+        starts = _draw_starts(generator, len(positions), shape)
+        return Draws(np.pad(np.int32(positions), (0, ends[-1] - len(positions))), starts)
 
     @functools.cached_property
     def _by_index(self) -> dict[int, tuple[np.ndarray, np.ndarray]]:

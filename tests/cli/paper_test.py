@@ -48,15 +48,15 @@ def quick_rings(tmp_path, monkeypatch):
     """The rings' test with a stand-in for its trainings, whose losses tell their seeds."""
 
     class Training:
-        def __init__(self, recipe, data, number, *, is_pilot):
-            self.recipe, self.loss = recipe, 1 + number
+        def __init__(self, recipe, data, *, is_pilot):
+            self.recipe = recipe
 
-        def in_lockstep(self, arm, rate, shuffle):
-            curve = [self.loss] * workers.EPOCHS
-            return self.by_clocks() | {"curve": curve, "rate": rate, "converged": True}
+        def in_lockstep(self, arm, runs):
+            rest = {"curve": [1] * workers.EPOCHS, "rate": 1.0, "converged": True}
+            return [score | rest for score in self.by_clocks(None, None, runs, None)]
 
-        def by_clocks(self, *_):
-            return {"loss": [self.loss] * 2, "mean": self.loss}
+        def by_clocks(self, clocks, batch, runs, steps):
+            return [{"loss": [1 + run.split] * 2, "mean": 1 + run.split} for run in runs]
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(asynchronous_trials, "Training", Training)

@@ -29,6 +29,22 @@ def test_an_interrupted_study_goes_on_with_what_is_missing_or_damaged(tmp_path):
     assert len(measured) == 6
 
 
+def test_an_accelerator_measures_the_missing_runs_of_a_setting_together(
+    tmp_path, map_as_on_an_accelerator
+):
+    trials, calls = Trials(tmp_path), []
+
+    def power(exponent, numbers):
+        calls.append((exponent, numbers))
+        return (number**exponent for number in numbers)
+
+    assert trials.each_mapped("powers", power, [(2, 1), (2, 3)]) == [1, 9]
+    map_as_on_an_accelerator()
+    cases = [(exponent, number) for exponent in (2, 3) for number in (1, 2, 3, 4)]
+    assert trials.each_mapped("powers", power, cases) == [1, 4, 9, 16, 1, 8, 27, 64]
+    assert calls == [(2, [1]), (2, [3]), (2, [2, 4]), (3, [1, 2, 3, 4])]
+
+
 def test_other_plans_data_and_functions_find_no_result(tmp_path):
     def ask(answer, plan="plan", data=1.0, doing="first"):
         trials = Trials(tmp_path).of("study", plan, [np.array([data])])

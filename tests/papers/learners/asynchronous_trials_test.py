@@ -5,39 +5,37 @@ import dataclasses
 import pytest
 
 from gossamer.papers.learners import asynchronous_trials as trials
-from gossamer.papers.learners.workers import Arm
+from gossamer.papers.learners.workers import Arm, Run
 
 ARM = Arm("fixed ring", 16, 256)
 
 
 @dataclasses.dataclass
 class Training:
-    """Diverges above `limit`, and has its lowest loss at the rate `best`."""
+    """Diverges above each split's limit, and has its lowest loss at the rate `best`."""
 
-    limit: float
+    limits: tuple[float, ...]
     best: float = 9.0
 
-    def in_lockstep(self, arm, rate, shuffle=0):
-        return {"rate": rate, "converged": rate < self.limit, "mean": abs(rate - self.best)}
+    def in_lockstep(self, arm, runs):
+        return [
+            {"rate": rate, "converged": rate < self.limits[split], "mean": abs(rate - self.best)}
+            for split, rate, _ in runs
+        ]
 
 
 @pytest.mark.parametrize(
-    ("trainings", "expected"),
+    ("training", "expected"),
     [
-        ([Training(3.5), Training(2.2), Training(9.0)], 2.0),  # the highest that all survive
-        ([Training(3.5, best=1.2)] * 3, 1.26),  # the best lies below the limit
+        (Training((3.5, 2.2, 9.0)), 2.0),  # the highest that all survive
+        (Training((3.5,) * 3, best=1.2), 1.26),  # the best lies below the limit
     ],
 )
-def test_the_tuned_rate_is_the_best_one_that_is_stable_on_every_split(trainings, expected):
-    assert trials._tune_rate(trainings, ARM)["rate"] == [expected] * 3
+def test_the_tuned_rate_is_the_best_one_that_is_stable_on_every_split(training, expected):
+    assert trials._tune_rate(training, ARM, range(3))["rate"] == [expected] * 3
 
 
-@pytest.mark.parametrize(("limit", "expected"), [(5.0, 4.0), (2.1, 2.0)])
-def test_a_run_that_diverges_is_repeated_at_lower_rates(limit, expected):
-    run = trials._until_stable(Training(limit), ARM, 4.0)
-    assert (run["rate"], run["converged"]) == (pytest.approx(expected), True)
-
-
-def test_a_run_that_never_converges_is_kept_as_it_is():
-    run = trials._until_stable(Training(0.0), ARM, 4.0)
-    assert (run["rate"], run["converged"]) == (4.0, False)
+def test_a_run_that_diverges_is_repeated_at_lower_rates_and_kept_if_none_helps():
+    runs = trials.until_stable(Training((2.1, 0.0, 5.0)), ARM, [Run(x, 4.0) for x in range(3)])
+    assert [run["rate"] for run in runs] == pytest.approx([2.0, 4.0, 4.0])
+    assert [run["converged"] for run in runs] == [True, False, True]

@@ -9,9 +9,11 @@ from gossamer.papers.trials import Trials
 def test_each_method_repeats_at_its_best_rate(tmp_path):
     runs = []
 
-    def run(best, rate, seed):
-        runs.append((best, rate, seed))
-        return {"dev": math.nan if rate == 4 else abs(rate - best), "test": 10 * best + seed}
+    def run(arguments, rates_and_seeds):
+        (best,) = arguments
+        for rate, seed in rates_and_seeds:
+            runs.append((best, rate, seed))
+            yield {"dev": math.nan if rate == 4 else abs(rate - best), "test": 10 * best + seed}
 
     tuned = tuning.tune_and_repeat(
         Trials(tmp_path),

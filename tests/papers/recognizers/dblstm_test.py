@@ -5,7 +5,6 @@ import sys
 import numpy as np
 import pytest
 
-from gossamer.papers.learners import workers
 from gossamer.papers.recognizers import dblstm, four_bit_hybrid_trials
 from gossamer.speech.graphs import lexicon
 
@@ -41,13 +40,22 @@ def test_the_frames_get_the_phones_of_the_cmu_dictionary_without_its_package(mon
     assert dict(found) == {word: cmu[word] for word in found}
 
 
-@pytest.mark.release
-def test_workers_learn_and_a_diverged_run_gets_the_loss_of_a_uniform_guess(monkeypatch):
-    monkeypatch.setattr(dblstm, "_GENERATED_SPEAKERS", 6)
-    data = dblstm.AlignedSpeech(None)
-    training = workers.Training(workers.Recipe(1, 8, epoch=64), data, 0, is_pilot=False)
-    arm, uniform = workers.Arm("fixed ring", 4, 32), np.log(data.alignment.num_pdfs)
-    trained, diverged = (training.in_lockstep(arm, rate) for rate in (1.0, 1e4))
-    assert trained["mean"] < 0.95 * uniform
-    np.testing.assert_array_equal(trained["loss"] > 0, training.split.count_words() > 0)
-    assert (diverged["mean"], diverged["converged"]) == (pytest.approx(uniform, abs=1e-4), False)
+@pytest.fixture(scope="module")
+def aligned():
+    """24 recordings of unequal lengths, whose frames hold their positions."""
+    data = dblstm.AlignedSpeech.__new__(dblstm.AlignedSpeech)
+    frames = make_frames(*range(10, 34))
+    parts = [frames.recordings == index for index in range(24)]
+    data._by_index = dict(enumerate((frames.features[x], frames.targets[x]) for x in parts))
+    return data
+
+
+def test_one_draw_of_indices_gives_the_segments_of_a_draw_in_each_step(aligned):
+    indices = np.array([3, 20, 7])
+    generator, frames = np.random.default_rng(0), aligned.frames_of(indices)
+    starts = [generator.integers(len(frames.targets) - 20, size=3) for _ in range(5)]
+    expected = frames.targets[np.add.outer(starts, np.arange(21))]
+    draws = aligned.draw(indices, np.random.default_rng(0), 5, 3)
+    features, targets = dblstm.take_segments(aligned.on_device(), *draws)
+    np.testing.assert_array_equal(targets, expected)
+    np.testing.assert_array_equal(features[..., 0], expected)
