@@ -182,7 +182,8 @@ def test_the_local_steps_of_nodes_are_in_the_mean(tmp_path):
     step = gossamer.train_step(lambda x, batch, key: (-(x * batch).mean(), {}), optimizer)
     state = gossamer.init_state(jnp.zeros(()), optimizer, jax.random.key(0))
     # The nodes add 1 and 3 in each step, and never reach the end of a round.
-    state = fit(jax.jit(gossamer.per_node(step, mesh, batch="batch")), state, np.array([1, 3], np.float32), tmp_path)
+    step = jax.jit(gossamer.per_node(step, mesh, batch="batch"))
+    state = fit(step, state, np.array([1, 3], np.float32), tmp_path)
     assert training.average_checkpoints(tmp_path, state, last=2).params == 2 * 5.5
 
 
