@@ -27,13 +27,15 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core.files import cache_entries, cache_kinds, record_folder
+from ...core.files import cache_entries, cache_kinds, locks, record_folder
 
 HASH = np.dtype("V16")  # of a key or a digest
 SAMPLES, _INDEX = "samples.array_record", "index.zip"
 _SHARDS = f"*-audio-{8 * '[0-9a-f]'}/clips-{16 * '[0-9a-f]'}"  # a glob pattern
+_SHARDS_LOCK = "clips"  # the name for which a lock is taken while a shard is added
 # A key's entry in an index. The two fingerprints of a lossy file take up to 70 characters.
 _CLIP = np.dtype([("digest", HASH), ("length", "<i8"), ("fingerprints", "S70")])
+_NO_HASHES = np.zeros(0, HASH)
 _NO_DIGEST = bytes(HASH.itemsize)  # of a clip that could not be decoded
 # What zipfile raises, depending on the byte that is wrong.
 _ZIP_ERRORS = zipfile.BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError
@@ -74,7 +76,7 @@ class Found:
 def find(root: Path, keys: np.ndarray) -> Found:
     """Looks up sorted, distinct keys in all shards, and removes those that are damaged."""
     shards = list(_read_shards(sorted(root.glob(_SHARDS)), keys))
-    digests = np.unique(np.concatenate([np.zeros(0, HASH), *(x.clips["digest"] for x in shards)]))
+    digests = np.unique(np.concatenate([_NO_HASHES, *(x.clips["digest"] for x in shards)]))
     places = np.full((len(digests), 2), -1)  # the shard and the position of each digest
     for number, shard in enumerate(shards):
         positions, indices = _match(shard.digests, digests)
@@ -97,7 +99,7 @@ def is_intact(file: Path) -> bool:
     """Whether a file of records exists, and is not known to be damaged."""
     if file.name != SAMPLES:  # An earlier release prepared it.
         return file.is_file()
-    return any(_read_shards([file.parent], np.zeros(0, HASH)))
+    return any(_read_shards([file.parent], _NO_HASHES))
 
 
 class Draft:
@@ -107,7 +109,7 @@ class Draft:
         """`known` are the shards that exist, whose samples are not stored again."""
         self._known_folders = {shard.folder for shard in known}
         self._known_digests = np.sort(
-            np.concatenate([np.zeros(0, HASH), *(shard.digests for shard in known)])
+            np.concatenate([_NO_HASHES, *(shard.digests for shard in known)])
         )
         self._digests: dict[bytes, None] = {}  # an ordered set, of the records
         self._keys: list[bytes] = []
@@ -138,22 +140,31 @@ class Draft:
         Nothing is kept if another process has meanwhile stored some of the same samples, as for a
         manifest of another name. The caller then decodes what is still missing.
         """
-        digests = np.frombuffer(b"".join(self._digests), HASH)
-        newer = set(entry.parent.glob(_SHARDS)) - self._known_folders
-        others = _read_shards(sorted(newer), np.zeros(0, HASH))
-        ordered = np.sort(digests)
-        if not self._keys or any(len(_match(other.digests, ordered)[0]) for other in others):
+        if not self._keys:
             return
         if not self._digests:
             (folder / SAMPLES).unlink()  # Even an empty file of records takes 128 KiB.
+        digests = np.frombuffer(b"".join(self._digests), HASH)
         notes = {"size": _measure_samples(folder), "errors": list(self._errors.items())}
         with zipfile.ZipFile(folder / _INDEX, "w") as index:
             index.writestr("notes.json", json.dumps(notes))
             index.writestr("digests", digests.tobytes())
             index.writestr("keys", b"".join(self._keys))
             index.writestr("clips", np.array(self._clips, _CLIP).tobytes())
-        shard = folder.rename(entry / f"clips-{secrets.token_hex(8)}")
-        _read_shard(shard, np.zeros(0, HASH))  # If that fails, decoding again would never end.
+        _read_shard(folder, _NO_HASHES)  # If that fails, decoding again would never end.
+
+        root, ordered = entry.parent, np.sort(digests)
+        # Launches that began together also finish together, so one at a time looks and renames.
+        while True:
+            with (
+                contextlib.suppress(locks.InUseError),
+                locks.sole_writer_of_file(root / _SHARDS_LOCK),
+            ):
+                newer = sorted(set(root.glob(_SHARDS)) - self._known_folders)
+                others = _read_shards(newer, _NO_HASHES)
+                if not any(len(_match(other.digests, ordered)[0]) for other in others):
+                    folder.rename(entry / f"clips-{secrets.token_hex(8)}")
+                return
 
 
 class Samples:

@@ -1,10 +1,13 @@
 """The cache holds equal audio once, decodes only what it lacks, and recovers from accidents."""
 
+import concurrent.futures
+import contextlib
 import os
 import shutil
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import av
@@ -141,6 +144,21 @@ def test_what_another_launch_stores_meanwhile_is_not_stored_again(calls, monkeyp
     monkeypatch.setattr(_clips.Draft, "commit", let_the_other_finish_first)
     assert_is_on_disk(speech.open_data(calls).train)
     assert count_records() == NUM_FILES + 1
+
+
+def test_two_launches_that_finish_together_store_one_copy(calls, monkeypatch):
+    rename, both_rename = Path.rename, threading.Barrier(2)
+
+    def wait_for_the_other(draft, target):
+        with contextlib.suppress(threading.BrokenBarrierError):  # It is rightly kept waiting.
+            both_rename.wait(timeout=1)
+        return rename(draft, target)
+
+    monkeypatch.setattr(Path, "rename", wait_for_the_other)
+    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+        for data in pool.map(corpus.manifest, [calls, write_list("calls/other.tsv")], timeout=300):
+            assert_is_on_disk(data.train)
+    assert count_records() == NUM_FILES
 
 
 KILLED = """
