@@ -1,11 +1,14 @@
 """The Conformer of the example learns, and its file is a recognizer in another process."""
 
+import re
 import runpy
 import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+import soundfile
 
 from gossamer import speech
 from gossamer.speech.corpora.corpus import PROMPTS
@@ -14,25 +17,30 @@ pytestmark = pytest.mark.checkout
 
 EXAMPLE = Path(__file__).parents[1] / "examples/train_rnnt.py"
 # Only the labels matter, so the audio stays English.
-WORDS = {"digits/1": "так", "digits/3": "ત્રણ", "digits/7": "schön"}
+WORDS = {"1": "так", "3": "ત્રણ", "7": "schön"}
+PIECES = 20
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("bits", ["32", "4"])
-def test_another_process_transcribes_words_of_any_alphabet(bits, nnx, tmp_path):
-    rows = [
-        f"{PROMPTS / name}.flac,{text},uk,{split}"
-        for name, text in WORDS.items()
-        for split in ("train", "test")
-    ]
-    manifest = tmp_path / "words.csv"
-    manifest.write_text("\n".join(["audio,text,language,split", *rows]), encoding="utf-8")
-    command = [sys.executable, EXAMPLE, "--data", manifest, "--steps", "100", "--bits", bits]
-    assert "WER 0.0%" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=900)
-    assert (tmp_path / "runs/conformer.html").is_file()
+def test_the_file_has_the_scripts_error_rate_and_transcribes_any_alphabet(tmp_path):
+    rows = ["audio,text,language,split"]
+    for digit, text in WORDS.items():
+        samples = speech.audio.read(PROMPTS / f"digits/{digit}.flac", 16000)
+        # Noise fills the band that the telephone left empty.
+        noise = np.random.default_rng(0).normal(0, 0.003, len(samples))
+        soundfile.write(tmp_path / f"{digit}.wav", (samples + noise)[:11200], 16000)
+        rows += [f"{digit}.wav,{text},uk,{split}" for split in ("train", "test")]
+    rows.append(f"1.wav,{WORDS['7']},uk,test")  # a wrong text, which makes one error in four
+    (tmp_path / "words.csv").write_text("\n".join(rows), encoding="utf-8")
 
-    kind = runpy.run_path(str(EXAMPLE))["ConformerTransducer"]
-    module = kind(len(speech.open_data(manifest).vocabulary), nnx.Rngs(1))
-    recognizer = speech.load(tmp_path / "runs/conformer.safetensors", module=module, beam=4)
-    heard = [recognizer.transcribe(f"{PROMPTS / name}.flac").text for name in WORDS]
+    options = ["--data", "words.csv", "--steps", "100", "--pieces", str(PIECES)]
+    command = [sys.executable, EXAMPLE, *options]
+    printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=900)
+    assert re.findall(r"WER (\S+)", printed) == ["25.0%", "25.0%"]
+    assert (tmp_path / "runs/conformer/conformer.html").is_file()
+
+    module = runpy.run_path(str(EXAMPLE))["Conformer"](PIECES)
+    path = tmp_path / "runs/conformer/conformer.safetensors"
+    recognizer = speech.load(path, module=module, beam=4, vad=False)
+    heard = [recognizer.transcribe(tmp_path / f"{digit}.wav").text for digit in WORDS]
     assert heard == [*WORDS.values()]
