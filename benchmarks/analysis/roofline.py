@@ -95,7 +95,7 @@ def count_launches(text: str, gpu: Gpu = H100) -> list[Launch]:
     """Lists the launches of an ordinary call, which takes the branches with the fewest of them.
 
     Of a convolution or another library's kernel, only the bytes are counted. A loop of unknown
-    length counts as a conditional that is taken once.
+    length counts as a conditional that is taken once, unless only the first steps enter it.
     """
     computations = dict(_parse(text))
 
@@ -117,7 +117,8 @@ def count_launches(text: str, gpu: Gpu = H100) -> list[Launch]:
                 yield from inside(f"%{line.called[0]}", times)
             elif line.kind in ("while", "conditional"):
                 yield Launch("conditional", 0.0, times)
-                yield from min(([*inside(f"%{x}", times)] for x in line.called), key=len)
+                if notes.find_shares(line.rest) != {0.0}:
+                    yield from min(([*inside(f"%{x}", times)] for x in line.called), key=len)
             elif line.kind.startswith(_COLLECTIVES):
                 yield Launch("collective", 0.0, times)
             elif "AllocateBuffer" not in line.rest:  # which only reserves memory
@@ -129,7 +130,7 @@ def count_launches(text: str, gpu: Gpu = H100) -> list[Launch]:
 def _count_moved_bytes(
     kernel: _Instruction, parent: _Computation, computations: dict[str, _Computation]
 ) -> float:
-    """Counts operands and results; of an array that a loop indexes, only the slices."""
+    """Counts operands and results; of an array that is indexed or only sliced, just the slices."""
 
     def size(instruction: _Instruction) -> float:
         return sum(_count_bytes(*array) for array in instruction.results)
@@ -148,7 +149,21 @@ def _count_moved_bytes(
             indexed.add(source)
             is_read = part.kind == "dynamic-slice"
             moved += size(part) if is_read else size(fused[part.operands[1]]) - size(part)
+    for name, part in fused.items():
+        readers = _find_readers(name, fused) if part.kind == "parameter" else []
+        if readers and all(reader.kind == "slice" for reader in readers):
+            moved -= max(size(part) - sum(map(size, readers)), 0)
     return moved - sum(size(fused[name]) for name in indexed)
+
+
+def _find_readers(name: str, computation: _Computation) -> list[_Instruction]:
+    """Lists the instructions that read an array, directly or through bitcasts."""
+    readers = []
+    for other_name, other in computation.items():
+        if name in other.operands:
+            is_view = other.kind == "bitcast"
+            readers += (is_view and _find_readers(other_name, computation)) or [other]
+    return readers
 
 
 def _parse(text: str) -> Iterator[tuple[str, _Computation]]:

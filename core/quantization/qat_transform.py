@@ -34,6 +34,7 @@ from ..jax_tools import accelerators, trees, varying
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ..replicas import branches, chain_order, in_place, outer_loop, stacks
+from ..wire import notes
 from ._tracing.lora import merge as merge_adapters
 from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
@@ -474,6 +475,8 @@ def _merge_user_changes(
     gradient_leaves = structure.flatten_up_to(gradients)
     # The quantized weights are merged together, so that they can share conditional branches.
     quantized_indices = [i for i, leaf in enumerate(state_leaves) if is_trainable(leaf)]
+    # If equal shapes meet in one branch, their code is compiled once.
+    quantized_indices.sort(key=lambda i: state_leaves[i].shape)
     merged_weights = _merge_quantized(
         is_first_step,
         [state_leaves[i] for i in quantized_indices],
@@ -549,7 +552,8 @@ def _adopt_in_first_step(
     chosen = []
     for part in _divide(sizes, _MOST_AT_ONCE):
         adopt = functools.partial(adopt_part, part)
-        chosen += in_place.only_if(is_first_step, adopt, state_floats[part])
+        with notes.at_the_start():
+            chosen += in_place.only_if(is_first_step, adopt, state_floats[part])
     return chosen
 
 

@@ -104,3 +104,30 @@ def test_launches_count_trips_messages_and_the_shorter_branch():
         roofline.Launch("kernel", 2 * 3200 / 3.35e12, 5),
         roofline.Launch("collective", 0.0, 1),
     ]
+
+
+FIRST_STEP = """
+%one_row (a: f32[8,100]) -> f32[100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %flat = f32[800]{0} bitcast(%a)
+  ROOT %b = f32[100]{0} slice(%flat), slice={[100:200]}
+}
+
+%body (a: f32[8,100]) -> f32[8,100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  ROOT %b = f32[8,100]{1,0} copy(%a)
+}
+
+ENTRY %main (a: f32[8,100]) -> f32[100] {
+  %a = f32[8,100]{1,0} parameter(0)
+  %b = f32[8,100]{1,0} while(%a), body=%body, op_name="only_at_the_start/as_a_branch/while"
+  ROOT %c = f32[100]{0} fusion(%b), kind=kLoop, calls=%one_row
+}
+"""
+
+
+def test_launches_leave_out_the_first_steps_branch_and_what_a_slice_skips():
+    assert roofline.count_launches(FIRST_STEP) == [
+        roofline.Launch("conditional", 0.0, 1),
+        roofline.Launch("kernel", 2 * 400 / 3.35e12, 1),
+    ]
