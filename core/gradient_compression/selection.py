@@ -43,6 +43,8 @@ class Selection(NamedTuple):
     """Returns the number k of selected elements, given the array's size and the ratio."""
     index_bytes: Callable[[float], int]
     """Returns the bytes of one encoded index, given the compression ratio."""
+    replace: Callable[[jax.Array, jax.Array, jax.Array, float], jax.Array] | None = None
+    """Optional: sets an array's elements at k encoded indices to k values, without a scatter."""
 
 
 def num_chunks(size: int, chunk: int) -> int:
@@ -113,6 +115,24 @@ def positions(offsets: jax.Array, size: int, chunk: int) -> jax.Array:
     return start + stride * offsets.astype(jnp.int32)
 
 
+@functools.partial(jax.jit, static_argnames="chunk")
+def replace_in_chunks(x: jax.Array, offsets: jax.Array, values: jax.Array, chunk: int) -> jax.Array:
+    """Sets one element of each chunk of `x`; `offsets` and `values` have one entry per chunk.
+
+    Unlike a scatter, this is elementwise, so an accelerator fuses it with the code around it.
+    """
+    columns, remainder = divmod(x.size, chunk)
+
+    def spread(by_chunk: jax.Array) -> jax.Array:
+        """Gives each element of `x` the entry of its chunk."""
+        head, tail = jnp.tile(by_chunk[:columns], chunk), jnp.tile(by_chunk[columns:], remainder)
+        return jnp.concatenate([head, tail]).reshape(x.shape)
+
+    rows = jnp.arange(chunk, dtype=offsets.dtype)
+    own_offsets = jnp.concatenate([jnp.repeat(rows, columns), rows[:remainder]]).reshape(x.shape)
+    return jnp.where(own_offsets == spread(offsets), spread(values), x)
+
+
 def largest(x: jax.Array, count: int) -> jax.Array:
     """Returns the flat indices of the `count` elements with the largest magnitudes."""
     return jax.lax.top_k(jnp.abs(x.reshape(-1)), count)[1]
@@ -133,6 +153,7 @@ CHUNKWISE = Selection(
     locate=lambda offsets, size, rate: positions(offsets, size, to_chunk(rate)),
     count=lambda size, rate: num_chunks(size, to_chunk(rate)),
     index_bytes=lambda rate: jnp.dtype(offset_dtype(to_chunk(rate))).itemsize,
+    replace=lambda x, offsets, values, rate: replace_in_chunks(x, offsets, values, to_chunk(rate)),
 )
 """Selects the largest element of each chunk, in one pass. An index takes one or two bytes."""
 

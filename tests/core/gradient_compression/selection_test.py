@@ -121,3 +121,13 @@ def test_counts_are_what_is_chosen(kind, size, rate, key):
 @pytest.mark.parametrize(("rate", "num_sent"), [(2.4, 6), (2.6, 4)])
 def test_a_fractional_rate_takes_the_nearest_size_of_chunks(rate, num_sent):
     assert selection.CHUNKWISE.count(12, rate) == num_sent
+
+
+@pytest.mark.parametrize(("size", "chunk"), [(6, 1), (6, 8), (12, 4), (14, 4), (600, 256)])
+def test_one_element_of_each_chunk_is_replaced(size, chunk):
+    members, random = chunks(size, chunk), np.random.default_rng(0)
+    offsets = np.uint8([random.integers(len(x)) for x in members])
+    x, values = np.arange(size, dtype=np.float32), np.float32(-1 - np.arange(len(members)))
+    found = selection.replace_in_chunks(x.reshape(2, -1), offsets, values, chunk)
+    x[[where[offset] for where, offset in zip(members, offsets, strict=True)]] = values
+    np.testing.assert_array_equal(found, x.reshape(2, -1))
