@@ -42,7 +42,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..jax_tools import varying
+from ..jax_tools import accelerators, varying
 from ..replicas import buckets, collectives, reductions, stacks
 from . import selection
 from .error_feedback import Compressor, Mask, Rate, Reduced, all_reduce_bytes, error_feedback
@@ -372,11 +372,20 @@ def _mean_at(
     own_values = groups.map(lambda x, where, _rate: _take(x, where), arrays, positions)
     average = functools.partial(reductions.mean_over_learners, axis_name=axis_name)
     mean_values = buckets.map_packed(average, own_values, axis_name)
-    means = groups.map(
-        lambda x, where, values, _rate: _scatter(x, where, values), arrays, positions, mean_values
-    )
-    rest = groups.map(lambda x, where, _rate: _clear(x, where), arrays, positions)
-    return Reduced(groups.unstack(means), groups.unstack(rest), memory)
+
+    def split(x, compact_indices, where, values, rate):
+        """Returns one array's mean and its unsent rest."""
+        if selection.replace is None or accelerators.find_platform() == "cpu":
+            return _scatter(x, where, values), _clear(x, where)
+        return (
+            selection.replace(jnp.zeros_like(x), compact_indices, values, rate),
+            selection.replace(x, compact_indices, jnp.zeros_like(values), rate),
+        )
+
+    parts = groups.map(split, arrays, indices, positions, mean_values)
+    # The optimizer that follows may stack the means again.
+    means = groups.unstack([mean for mean, _ in parts], may_restack=True)
+    return Reduced(means, groups.unstack([rest for _, rest in parts]), memory)
 
 
 def _add_partner_values(

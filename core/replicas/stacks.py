@@ -14,12 +14,13 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
 from ..jax_tools import accelerators
 from . import surroundings
 
-# Elements. An H100 takes about 5 microseconds to copy as many floats, the time of two launches.
-_MAX_ARRAY_ELEMENTS = 2**21
+# Elements. An H100 takes about 10 microseconds to copy as many floats, the time of four launches.
+_MAX_ARRAY_ELEMENTS = 2**22
 # Elements of a whole stack. This bounds its temporary arrays to 256 MB each.
 _MAX_STACK_ELEMENTS = 2**26
 
@@ -44,7 +45,7 @@ class Groups:
         """Returns one pytree for each group; only groups of several items get a leading axis."""
 
         def stack_group(first: Any, *others: Any) -> Any:
-            return jax.tree.map(lambda *x: jnp.stack(x), first, *others) if others else first
+            return jax.tree.map(_stack, first, *others) if others else first
 
         return [stack_group(*(items[i] for i in group)) for group in self._indices]
 
@@ -67,21 +68,38 @@ class Groups:
 
         return [map_group(*row) for row in zip(self._indices, *stacks, strict=True)]
 
-    def unstack(self, stacks: Sequence[Any]) -> list[Any]:
+    def unstack(self, stacks: Sequence[Any], *, may_restack: bool = False) -> list[Any]:
         """Splits one stack for each group into the single items, in their original order.
 
-        For the groups [0, 2] and [1], the stacks [stack(a, c), b] give [a, b, c].
+        For the groups [0, 2] and [1], the stacks [stack(a, c), b] give [a, b, c]. With
+        `may_restack`, XLA sees where each item lies, and so drops a `stack` that follows directly.
         """
+        split = jnp.unstack if may_restack else _unstack
         items = {}
         for group, stack in zip(self._indices, stacks, strict=True):
             if len(group) == 1:
                 items[group[0]] = stack
                 continue
             stacked_leaves, structure = jax.tree.flatten(stack)
-            leaves_by_item = zip(*map(jnp.unstack, stacked_leaves), strict=True)
+            leaves_by_item = zip(*map(split, stacked_leaves), strict=True)
             for index, leaves in zip(group, leaves_by_item, strict=True):
                 items[index] = structure.unflatten(leaves)
         return [items[i] for i in range(len(items))]
+
+
+def _stack(*arrays: jax.Array) -> jax.Array:
+    """Stacks arrays in one kernel.
+
+    Without the barrier, XLA would compile the stacking into each reader. It would also copy every
+    result that replaces one of the arrays, since a later reader still needs that array.
+    """
+    return jax.lax.optimization_barrier(jnp.stack(arrays))
+
+
+def _unstack(stack: jax.Array) -> list[jax.Array]:
+    """Splits a stack in one kernel; for each constant index, XLA would launch one of its own."""
+    indices = jax.lax.optimization_barrier(list(np.arange(len(stack), dtype=np.uint32)))
+    return [jax.lax.dynamic_index_in_dim(stack, index, keepdims=False) for index in indices]
 
 
 def map_alike(function: Callable[..., Any], *columns: Sequence[Any]) -> list[Any]:
