@@ -15,12 +15,15 @@ import jax.numpy as jnp
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ..guards import user_warnings
+from ..jax_tools import accelerators
 from ..jax_tools.trees import named_leaves
 from ._tracing.recipes import abridge
-from ._tracing.stored import StoredWithFloats, all_numbers
+from ._tracing.stored import Stored, StoredWithFloats, all_numbers, basis_blocks
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
 from .formats._q4_0 import Q4Zero
+from .native.smoothing import factors_of, with_factors
+from .quantizer import with_gradients_of
 
 
 @jax.jit
@@ -79,7 +82,8 @@ def _splits_group(recipe: Recipe) -> bool:
 
 def _dequantize(weight: Any) -> jax.Array:
     """Quantizes a weight if it is trainable, and returns its values as floats."""
-    if is_trainable(weight) and isinstance(weight.rounding, Recipe):
+    is_rounded_now = is_trainable(weight) and isinstance(weight.rounding, Recipe)
+    if is_rounded_now:
         # The values are only dequantized, so `for_products=False` skips packing them.
         stored = weight.rounding.round(weight.weight, weight.weight_clips, for_products=False)
     else:
@@ -89,8 +93,30 @@ def _dequantize(weight: Any) -> jax.Array:
             "cannot dequantize weights from a file written by gossamer 0.2.0, because that format "
             "does not record their axis layout. Quantize the original float weights again."
         )
-    # `all_numbers` dequantizes to [..., in, out], and `restore` undoes the layout.
-    values = stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
+    # Both functions dequantize to [..., in, out], and `restore` undoes the layout.
+    is_faster = is_rounded_now and stored.rotation > 1 and accelerators.find_platform() != "cpu"
+    matrices = _rotate_integers_back(stored) if is_faster else all_numbers(stored)
+    values = stored.layout.restore(matrices).reshape(stored.shape).astype(stored.dtype)
     if isinstance(stored, StoredWithFloats):
         return jnp.where(stored.is_buffer, stored.floats, values)
     return values
+
+
+def _rotate_integers_back(stored: Stored) -> jax.Array:
+    """Computes `all_numbers` of a rotated weight with unpacked codes, on tensor cores.
+
+    All inputs of an output share its scale, so the rotation can come first. It then multiplies
+    signs by integers of at most 8 bits, which is exact in bfloat16 with sums in float32.
+    """
+    assert stored.layout is not None
+    assert stored.smoothing is not None
+    assert stored.numbers is not None
+    codes, factors = stored.codes, factors_of(stored.smoothing)
+    signs = basis_blocks(with_factors(stored.smoothing, jnp.ones_like(factors)), stored.rotation)
+    blocks = codes.codes.reshape(*signs.shape[:-1], -1)  # [..., in / rotation, rotation, out]
+    sums = jnp.matmul(
+        signs.astype(jnp.bfloat16), blocks.astype(jnp.bfloat16), preferred_element_type=jnp.float32
+    )
+    values = sums.reshape(codes.shape) * codes.scale * factors[..., None]
+    # The last rows only pad the last group.
+    return with_gradients_of(values, stored.numbers)[..., : stored.layout.matrices[-2], :]

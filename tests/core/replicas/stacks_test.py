@@ -72,11 +72,12 @@ def count_operations(depth):
 
 
 @pytest.mark.slow
-def test_more_layers_add_no_reduction_product_scatter_or_message(platform):
+def test_more_layers_add_no_reduction_product_or_message(platform):
     platform("gpu")
     shallow, deep = count_operations(3), count_operations(7)
-    for name in "reduce_sum", "reduce_max", "dot_general", "gather", "scatter", "scatter-add":
+    for name in "reduce_sum", "reduce_max", "dot_general", "gather":
         assert deep[name] == shallow[name] > 0, name
+    assert deep["scatter"] == deep["scatter-add"] == 0
     # Two neighbors get one vector of the small arrays, and one stack of the kernels if it is large.
     assert (shallow["ppermute"], deep["ppermute"]) == (2, 4)
 
@@ -138,14 +139,40 @@ def test_the_first_step_keeps_the_floats_of_rounded_weights_and_takes_other_ones
         params = [layer | {"kernel": 2 * layer["kernel"]} for layer in params]
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("bits", [4, 8])
+def test_a_gpu_rounds_weights_as_a_cpu_does(bits, platform):
+    # Padded inputs, an input with tiny weights, and a matrix with too many zeros for the rotation.
+    dense, tiny_input = draw(2, 80, 64, seed=1)
+    tiny_input[3] /= 1000
+    floats, rows = [dense, tiny_input, np.triu(dense)], draw(4, 80, seed=2)
+    policy = gossamer.low_bits(weight_bits=bits, activation_bits=32)
+    results = []
+    for name in "cpu", "gpu":
+        platform(name)
+        jax.clear_caches()  # `as_floats` keeps its trace
+        tx = gossamer.straight_through(
+            optax.sgd(0.0), lambda weights, x: sum(x @ w for w in weights), rows, policy=policy
+        )
+        step = jax.jit(tx.update).trace(floats, tx.init(floats), floats)
+        assert ("bf16" in str(step.jaxpr)) == (name == "gpu")
+        results.append(step.lower().compile()(floats, tx.init(floats), floats)[0])
+    jax.clear_caches()
+    for expected, found in zip(*results, strict=True):
+        assert np.abs(expected).max() > 1e-3
+        np.testing.assert_allclose(found, expected, atol=2e-6)  # a few last bits of weights up to 4
+
+
 @pytest.mark.slow
-def test_a_first_step_can_be_differentiated():
+@pytest.mark.parametrize("name", ["cpu", "gpu"])
+def test_a_first_step_can_be_differentiated(name, platform):
+    platform(name)
     tx = gossamer.straight_through(optax.sgd(0.25), apply, ROWS)
 
     def after_step(params):  # The gradient equals the weights, so a quarter of them goes.
         return tx.update(params, tx.init(params), params)[1].float_params[0]["kernel"].sum()
 
-    slopes = jax.jit(jax.grad(after_step))(draw_layers(1))
+    slopes = jax.jit(jax.grad(after_step))(draw_layers(2))
     np.testing.assert_allclose(slopes[0]["kernel"], 0.75)
 
 
@@ -153,12 +180,12 @@ def test_groups_keep_types_and_labels_apart_and_bound_their_size():
     found = []
 
     def group(small, medium, large):
-        items = [small, small.astype(jnp.bfloat16), small, small, large, large, *[medium] * 33]
-        found.extend(stacks.find_groups(items, [0, 0, 1, *[0] * 36]))
+        items = [small, small.astype(jnp.bfloat16), small, small, large, large, *[medium] * 17]
+        found.extend(stacks.find_groups(items, [0, 0, 1, *[0] * 20]))
 
-    shapes = [jax.ShapeDtypeStruct((8, size), np.float32) for size in (4, 2**21, 2**21 + 1)]
+    shapes = [jax.ShapeDtypeStruct((8, size), np.float32) for size in (4, 2**22, 2**22 + 1)]
     on_devices(group).trace(*shapes)
-    assert found == [[0, 3], [1], [2], [4], [5], list(range(6, 38)), [38]]
+    assert found == [[0, 3], [1], [2], [4], [5], list(range(6, 22)), [22]]
 
 
 def test_arrays_that_may_be_sharded_stay_alone():
