@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import jax
 import jax.numpy as jnp
+from jax.experimental.layout import Layout, with_layout_constraint
 
 
 def precise[**Inputs, Result](function: Callable[Inputs, Result]) -> Callable[Inputs, Result]:
@@ -34,3 +35,12 @@ def unfused(x: jax.Array) -> jax.Array:
     The compiler of jax 0.10.2 fails on some reshapes that it has fused into a matmul.
     """
     return jax.lax.platform_dependent(x, cuda=jax.lax.optimization_barrier, default=jnp.asarray)
+
+
+def row_major(x: jax.Array) -> jax.Array:
+    """Returns `x`, and makes a GPU keep it and its gradient in row-major layout."""
+
+    def constrain(x: jax.Array) -> jax.Array:
+        return with_layout_constraint(x, Layout(tuple(range(x.ndim))))
+
+    return jax.lax.platform_dependent(x, cuda=constrain, default=lambda x: x)

@@ -9,8 +9,8 @@ from typing import Any
 
 import jax
 import jax.numpy as jnp
-from jax.experimental.layout import Layout, with_layout_constraint
 
+from ..jax_tools.accelerators import row_major
 from ..wire import notes
 
 
@@ -42,8 +42,9 @@ def by_slices(
     def update_slice(number: jax.Array, array: jax.Array) -> jax.Array:
         """Applies `change` to the slice with index `number`, and writes it back."""
         start = jnp.minimum(number * length, total - length)
-        old = _row_major(jax.lax.dynamic_slice_in_dim(array, start, length, axis))
-        new = _row_major(change(old))
+        # Without a fixed layout, XLA for GPUs may transpose the full array.
+        old = row_major(jax.lax.dynamic_slice_in_dim(array, start, length, axis))
+        new = row_major(change(old))
         if total % length:
             # The last slice overlaps the previous one. Do not change the overlap a second time.
             positions = start + jax.lax.broadcasted_iota(start.dtype, old.shape, axis)
@@ -60,12 +61,3 @@ def unknown_truth(index: jax.Array) -> jax.Array:
     Passing the result to `only_if` forces an in-place loop even for code that always runs.
     """
     return jax.lax.clz(index) > 0  # The sign bit is zero, so there is at least one leading zero.
-
-
-def _row_major(array: jax.Array) -> jax.Array:
-    """Pins a slice to row-major layout on GPUs, so that XLA does not transpose the full array."""
-
-    def constrain(array: jax.Array) -> jax.Array:
-        return with_layout_constraint(array, Layout(tuple(range(array.ndim))))
-
-    return jax.lax.platform_dependent(array, cuda=constrain, default=lambda array: array)

@@ -20,7 +20,7 @@ import jax.numpy as jnp
 from jax.core import Tracer
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ...core.jax_tools import jaxprs
+from ...core.jax_tools import accelerators, jaxprs
 from .joiner_modules import Joiner
 
 NORMALIZER = "transducer_normalizer"  # checkpoint name of the only array that a tile saves
@@ -133,13 +133,26 @@ def _trace_for_tiles(
 
     hoisted = _hoist_tile_independent_calls(jaxpr)
 
+    logits_type: Any = jaxpr.out_avals[0]
+
+    def is_by_node(x: Any) -> bool:
+        """Whether `x` holds a vector of floats for each node, as the logits do."""
+        kind = jax.typeof(x)
+        is_float = jnp.issubdtype(kind.dtype, jnp.floating)
+        return is_float and kind.shape[:-1] == logits_type.shape[:-1]
+
     def join_tile(index: jax.Array, tile: jax.Array) -> jax.Array:
         run_with_tile_keys = _fold_in_rule(index, longer_jaxpr)
 
         def rule(equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
             if id(equation) in hoisted:  # computed once, before the scan
                 return hoisted[id(equation)]
-            return run_with_tile_keys(equation, operands)
+            results = run_with_tile_keys(equation, operands)
+            if any(map(is_by_node, operands)):
+                return results
+            # Here frames meet prefixes. The gradient is summed over the prefixes, for which XLA
+            # would transpose the joiner's activations, although a GPU sums any axis at full speed.
+            return [accelerators.row_major(x) if is_by_node(x) else x for x in results]
 
         # `rule` evaluates each equation, and `restore_dtype` supplies each constant.
         (logits,) = jaxprs.interpret(jaxpr, [tile], rule, restore_dtype)

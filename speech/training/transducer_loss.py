@@ -31,9 +31,11 @@ References:
 
 import functools
 from collections.abc import Sequence
+from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 from jax.ad_checkpoint import checkpoint_name
 from jax.core import Tracer
 
@@ -325,15 +327,48 @@ def _arcs_forward(logits, next_labels, blank_id):
     array of all log-probabilities.
     """
     wide = trees.widen(logits)
-    normalizer = jax.nn.logsumexp(wide, axis=-1)
+    normalizer, label = jax.lax.platform_dependent(
+        logits, next_labels, cuda=_read_in_one_pass, default=_read_separately
+    )
     # The floor avoids inf - inf where all logits are -inf. The name lets a checkpoint policy keep
     # the normalizer while the logits are recomputed.
     normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), NORMALIZER)
-    index = next_labels[:, None, :, None]
-    label = trees.widen(jnp.take_along_axis(logits, index, axis=-1, mode="clip")[..., 0])
     arcs = Arcs(blank=wide[..., blank_id] - normalizer, label=label - normalizer)
     arcs = jax.tree.map(lambda x: jnp.maximum(x, FLOOR), arcs)
     return arcs, (logits, next_labels, normalizer)
+
+
+def _read_separately(logits: jax.Array, next_labels: jax.Array) -> tuple[jax.Array, jax.Array]:
+    """Returns each node's normalizer and the logit of its next label, in at least float32."""
+    label = jnp.take_along_axis(logits, next_labels[:, None, :, None], axis=-1, mode="clip")
+    return jax.nn.logsumexp(trees.widen(logits), axis=-1), trees.widen(label[..., 0])
+
+
+def _read_in_one_pass(logits: jax.Array, next_labels: jax.Array) -> tuple[jax.Array, jax.Array]:
+    """The same values from a single reduction; a GPU takes longer to read a logit than for `exp`.
+
+    Any part of the vocabulary has its largest logit m, the sum of exp(z - m), and the label's logit
+    or -inf (Milakov and Gimelshein, arXiv:1805.02867).
+    """
+
+    def merge(left: Any, right: Any) -> tuple[jax.Array, jax.Array, jax.Array]:
+        (left_max, left_sum, left_label), (right_max, right_sum, right_label) = left, right
+        # Unlike those of `maximum` and `abs`, the derivatives of a selection are right at a tie.
+        choose = functools.partial(jax.lax.select, left_max > right_max)
+        larger, smaller = choose(left_max, right_max), choose(right_max, left_max)
+        total = choose(left_sum, right_sum) + choose(right_sum, left_sum) * jnp.exp(
+            smaller - larger
+        )
+        return larger, total, jnp.maximum(left_label, right_label)
+
+    logits = trees.widen(logits)
+    lowest = np.finfo(logits.dtype).min  # in place of -inf, since inf - inf is NaN
+    symbols = jnp.arange(logits.shape[-1])[None, None, None]
+    is_label = symbols == next_labels[:, None, :, None]
+    parts = jnp.maximum(logits, lowest), jnp.ones_like(logits), jnp.where(is_label, logits, -np.inf)
+    empty = tuple(np.array(x, logits.dtype) for x in (lowest, 0, -np.inf))
+    largest, total, label = jax.lax.reduce(parts, empty, merge, [3])
+    return largest + jnp.log(total), label
 
 
 def _arcs_backward(blank_id, residuals, gradients):

@@ -400,3 +400,20 @@ def test_an_accelerator_gets_the_arcs_gradient_without_a_scatter(monkeypatch):
     assert "scatter" not in str(traced.jaxpr)
     expected = jax.jit(jax.grad(by_log_softmax))(logits)
     np.testing.assert_allclose(traced.lower().compile()(logits), expected, atol=2e-6)  # values to 4
+
+
+@pytest.mark.slow
+def test_a_gpu_reads_masked_equal_and_large_logits_in_one_pass(monkeypatch):
+    logits, _, labels, _ = single(problem(6))
+    logits = logits.at[0, 0].set(0).at[0, 1, :, 1:4].set(-jnp.inf).at[0, 2].set(-jnp.inf)
+    logits = logits.at[1].multiply(100).at[2, 0, 0, 5].set(jnp.nan)
+
+    def read():
+        return jax.jit(lambda x: transducer_loss.arc_log_probs(x, labels)).trace(logits)
+
+    expected = read().lower().compile()(logits)
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    jax.clear_caches()
+    traced = read()
+    assert "gather" not in str(traced.jaxpr)
+    chex.assert_trees_all_close(traced.lower().compile()(logits), expected, rtol=1e-6, atol=1e-6)
