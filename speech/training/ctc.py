@@ -28,7 +28,7 @@ from .lattice import add_logs
 _LOG_ZERO = -1e5  # optax's default; finite, since inf - inf is NaN
 _LOG_NEGLIGIBLE = -60.0  # of a posterior; float32 is slow where it underflows
 # Frames per loop iteration on an accelerator, where kernel launches outlast the arithmetic.
-_UNROLL = 8
+_UNROLL = 16
 
 
 class _States(NamedTuple):
@@ -209,11 +209,49 @@ def _forward_recursion(
     # The first frame enters the first blank or the first label. Under `shard_map`, the carry must
     # be typed as varying over the same mesh axes as the inputs.
     start = varying.over(_States(blank, blank[..., :-1]), varying.axes_of(emitted))
-    scan = functools.partial(jax.lax.scan, advance)
     end, entering = jax.lax.platform_dependent(
-        start, emitted, cpu=scan, default=functools.partial(scan, unroll=_UNROLL)
+        start,
+        emitted,
+        cpu=functools.partial(jax.lax.scan, advance),
+        default=functools.partial(_scan_interleaved, is_repeat),
     )
     return end.blank, entering
+
+
+def _scan_interleaved(
+    is_repeat: jax.Array, start: _States, emitted: _States
+) -> tuple[_States, _States]:
+    """The scan of `_forward_recursion` for accelerators, with the states - a - b - in one array.
+
+    That takes more exponentials, but lets XLA compute about three frames in each kernel.
+    """
+
+    def interleave(blank: jax.Array, label: jax.Array, filling: float) -> jax.Array:
+        """Returns ``[..., 2 U + 2]``, with `filling` after the last blank."""
+        label = jnp.pad(label, [(0, 0)] * (label.ndim - 1) + [(0, 1)], constant_values=filling)
+        pairs = jnp.stack([jnp.broadcast_to(blank, label.shape), label], axis=-1)
+        return pairs.reshape(*label.shape[:-1], 2 * label.shape[-1])
+
+    def separate(scores: jax.Array) -> _States:
+        return _States(blank=scores[..., ::2], label=scores[..., 1:-1:2])
+
+    def shift(scores: jax.Array, states: int) -> jax.Array:
+        in_front = [(0, 0)] * (scores.ndim - 1) + [(states, 0)]
+        return jnp.pad(scores[..., :-states], in_front, constant_values=_LOG_ZERO)
+
+    may_skip_blank = interleave(jnp.array(False), ~is_repeat, False)
+
+    def advance(entering: jax.Array, emitted: jax.Array) -> tuple[jax.Array, jax.Array]:
+        staying = entering + emitted
+        terms = staying, shift(staying, 1), jnp.where(may_skip_blank, shift(staying, 2), -jnp.inf)
+        # Their logsumexp. As a reduction, it would need a kernel of its own.
+        largest = jax.lax.stop_gradient(functools.reduce(jnp.maximum, terms))
+        total = functools.reduce(jnp.add, (jnp.exp(term - largest) for term in terms))
+        return largest + jnp.log(total), entering
+
+    first, emissions = (interleave(*states, _LOG_ZERO) for states in (start, emitted))
+    end, entering = jax.lax.scan(advance, first, emissions, unroll=_UNROLL)
+    return separate(end), separate(entering)
 
 
 def _loss_from_final_scores(ends: jax.Array, is_label: jax.Array) -> jax.Array:

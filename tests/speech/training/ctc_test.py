@@ -11,6 +11,7 @@ import pytest
 from gossamer import speech, testing
 
 from ...arrays import draw
+from ...cli._devices.stand_ins import as_on_a_gpu
 
 LOGITS = draw(3, 4, 3, seed=0)
 LENGTHS = 4, 3, 2
@@ -43,7 +44,16 @@ def test_the_loss_sums_all_alignments_and_is_zero_where_there_is_none():
     assert not gradients[2].any()
 
 
+@pytest.fixture(params=["cpu", "gpu"])
+def either_platform(request, monkeypatch):
+    """Runs a test once more with the recursion of an accelerator."""
+    if request.param == "gpu":
+        monkeypatch.setattr(jax.lax, "platform_dependent", as_on_a_gpu)
+    jax.clear_caches()
+
+
 @pytest.mark.release
+@pytest.mark.usefixtures("either_platform")
 @pytest.mark.parametrize(("blank_id", "scale"), [(0, 3.0), (-1, 0.0)])  # Equal logits make ties.
 def test_two_derivatives_are_those_of_optax(blank_id, scale):
     # Repeats, no labels, no frames, and padding that equals the last label or is out of range.
@@ -74,6 +84,7 @@ def test_two_derivatives_are_those_of_optax(blank_id, scale):
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("either_platform")
 def test_masked_symbols_and_a_batch_without_labels():
     logits = np.concatenate([LOGITS, np.full((3, 4, 1), -np.inf, np.float32)], axis=2)
     differentiate = jax.jit(jax.grad(total, has_aux=True))
@@ -85,6 +96,7 @@ def test_masked_symbols_and_a_batch_without_labels():
 
 
 @pytest.mark.release
+@pytest.mark.usefixtures("either_platform")
 def test_a_step_with_it_is_the_same_on_devices():
     def step(logits, paddings, labels):
         return logits - 0.1 * jax.grad(total, has_aux=True)(logits, paddings, labels)[0]
