@@ -175,7 +175,7 @@ class Rounding:
         self.has_trained = False  # whether this process has called `update`
 
         def watched(params: Any, *inputs: Any) -> Any:
-            with seen_calls.watch_linen_norms(inputs) as self.linen_norms:
+            with seen_calls.watch_linen_norms(params, inputs) as self.linen_norms:
                 return function(params, *inputs)
 
         network = quantize(watched, policy, lora=lora, release=release)
@@ -301,7 +301,8 @@ class Rounding:
             trees.refuse_complex(params, "`straight_through`")
         try:
             # This traces the model, and returns the clipping thresholds that the policy learns.
-            clips = self._quantized.init(params, *self.inputs)
+            with seen_calls.tracing_anew():
+                clips = self._quantized.init(params, *self.inputs)
         except NameError as error:
             if "unbound axis name" not in str(error):
                 raise

@@ -5,14 +5,16 @@ would lack its trained statistics. A "fingerprint" is the bytes of an array.
 """
 
 import contextlib
+import itertools
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import jax
 import numpy as np
-from jax.core import Tracer
+from jax.experimental.xla_metadata import set_xla_metadata
 
+from ...jax_tools.trees import named_leaves
 from ...mesh_nodes import jit_arguments
 from .._tracing.arguments import is_array
 from .._tracing.constants import is_at_hand
@@ -25,6 +27,7 @@ STATE = "the call's equinox.nn.State"  # stands for it among remembered argument
 # For the parameter paths of each Linen model, whether its calls had statistics. Scripts build their
 # module anew in each function, so no module can keep this. Unlike models may share the paths.
 _HAD_STATISTICS: dict[frozenset[str], set[bool]] = {}
+_TRACE_NUMBERS = itertools.count()
 
 
 def has_statistics(variables: Any) -> bool:
@@ -49,22 +52,31 @@ def _list_paths(variables: Any) -> frozenset[str]:
     return frozenset(linen_variables.take_params(variables) if is_linen else ())
 
 
+def tracing_anew() -> contextlib.AbstractContextManager[Any]:
+    """Makes JAX run the Python code of jitted functions again, so that it can be watched."""
+    # Metadata is part of the key of JAX's caches, and changes no result.
+    return set_xla_metadata(gossamer_trace=str(next(_TRACE_NUMBERS)))
+
+
 @contextlib.contextmanager
-def watch_linen_norms(inputs: Any) -> Iterator[list[str]]:
+def watch_linen_norms(params: Any, inputs: Any) -> Iterator[list[str]]:
     """Lists the paths of the Linen batch norms that a traced function runs on its parameters.
 
     The layers of other models, such as a teacher's, have their arrays in a closure or in `inputs`.
     """
     paths: list[str] = []
-    linen, input_ids = sys.modules.get("flax.linen"), {*map(id, jax.tree.leaves(inputs))}
+    linen = sys.modules.get("flax.linen")
     if linen is None:
         yield paths
         return
+    traced = jax.tree.leaves((params, inputs))
+    parameter_ids = {*map(id, jax.tree.leaves(params))}
 
     def watch(call: Any, arguments: Any, keywords: Any, context: Any) -> Any:
         if isinstance(layer := context.module, linen.BatchNorm):
-            own = jax.tree.leaves(layer.variables.get("params"))
-            if all(isinstance(x, Tracer) and id(x) not in input_ids for x in own):
+            own = dict(named_leaves(layer.variables.get("params")))
+            sources = jit_arguments.find_sources(own, known=traced).values()
+            if all(id(source) in parameter_ids for source in sources):
                 paths.append("/".join(layer.path))
         return call(*arguments, **keywords)
 

@@ -249,14 +249,17 @@ def test_linens_statistics_are_in_the_file_or_packing_fails(way, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("train", [False, True])
-def test_straight_through_needs_linens_statistics(train):
+@pytest.mark.parametrize(("train", "is_compiled"), [(False, False), (True, False), (True, True)])
+def test_straight_through_needs_linens_statistics(train, is_compiled):
     model, variables = Normalized(), draw_variables()
     statistics = {"batch_stats": variables["batch_stats"]}
 
     def apply(params, x):
         return model.apply({"params": params} | statistics, x, train, mutable="batch_stats")
 
+    if is_compiled:  # as for an evaluation of the float model
+        apply = jax.jit(apply)
+        apply(variables["params"], X)
     tx = gossamer.straight_through(optax.sgd(0.1), apply, X)
     state = tx.init(variables["params"])
     for options in {}, {"module": model}:
@@ -268,11 +271,13 @@ def test_straight_through_needs_linens_statistics(train):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_input", [False, True])
-def test_the_statistics_of_a_teacher_are_not_needed(is_input):
+@pytest.mark.parametrize("is_jitted", [False, True])
+def test_the_statistics_of_a_teacher_are_not_needed(is_input, is_jitted):
     teacher = draw_variables()
+    teach = jax.jit(Normalized().apply) if is_jitted else Normalized().apply
 
     def loss(params, x, teacher=teacher):
-        return ((x @ params["kernel"])[:, :32] - Normalized().apply(teacher, x)).var()
+        return ((x @ params["kernel"])[:, :32] - teach(teacher, x)).var()
 
     tx = gossamer.straight_through(optax.sgd(0.1), loss, X, *[teacher] * is_input)
     assert gossamer.pack_model(tx, tx.init({"kernel": KERNEL})).report.bits == {"kernel": 4}
