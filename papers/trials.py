@@ -130,16 +130,23 @@ class Trials:
     def arrays(self, name: Any, compute: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         """Returns nested dicts of arrays, such as trained weights; `compute` makes them once."""
         script = code_digest.outside_package(compute)
-        path = self.folder / f"{_digest(script + repr(name))}.safetensors"
-        try:
-            named = safetensors.numpy.load_file(path)
-        except (FileNotFoundError, safetensors.SafetensorError):
-            leaves = trees.named_leaves(jax.device_get(compute()))
-            # safetensors stores an array's memory as it lies, whatever its strides.
-            named = {leaf: np.asarray(x, order="C") for leaf, x in leaves}
-            self.folder.mkdir(parents=True, exist_ok=True)
-            whole_file.write_bytes(path, safetensors.numpy.save(named))
-        return trees.nest(named)
+        return self.arrays_of_each((script, name), lambda _: [compute()], [None])[0]
+
+    def arrays_of_each(
+        self, name: Any, compute: Callable[[list[Any]], Iterable[Any]], runs: Sequence[Any]
+    ) -> list[dict[str, Any]]:
+        """Like `arrays` for several runs; ``compute(runs)`` makes the missing ones together."""
+        script = code_digest.outside_package(compute)
+        paths = {x: self.folder / f"{_digest(script + repr((name, x)))}.safetensors" for x in runs}
+        named = {run: _read_arrays(path) for run, path in paths.items()}
+        if missing := [run for run, found in named.items() if found is None]:
+            for run, tree in zip(missing, compute(missing), strict=True):
+                # safetensors stores an array's memory as it lies, whatever its strides.
+                leaves = trees.named_leaves(jax.device_get(tree))
+                named[run] = {leaf: np.asarray(x, order="C") for leaf, x in leaves}
+                self.folder.mkdir(parents=True, exist_ok=True)
+                whole_file.write_bytes(paths[run], safetensors.numpy.save(named[run]))
+        return [trees.nest(named[run]) for run in runs]
 
 
 def by_key(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -176,4 +183,12 @@ def _read(path: Path) -> Any:
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):
+        return None
+
+
+def _read_arrays(path: Path) -> Any:
+    """Reads named arrays; None if their file is missing or damaged."""
+    try:
+        return safetensors.numpy.load_file(path)
+    except (FileNotFoundError, safetensors.SafetensorError):
         return None

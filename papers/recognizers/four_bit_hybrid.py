@@ -4,6 +4,7 @@
 """
 
 import dataclasses
+import functools
 from typing import Any
 
 import numpy as np
@@ -13,7 +14,7 @@ from .. import claims
 from ..claims import Claim, Control, Estimate, Row
 from ..trials import Trials, by_key
 from . import dblstm
-from .four_bit_hybrid_trials import NOT_RETRAINED, POLICIES, Recipe, run_split
+from .four_bit_hybrid_trials import NOT_RETRAINED, POLICIES, Recipe, run_splits
 from .speaker_intervals import over_splits, predict_power
 
 
@@ -46,15 +47,12 @@ _IMPROVEMENTS = (
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Measures what `run_split` returns, as arrays ``[splits, ...]``."""
+    """Measures what `run_splits` returns, as arrays ``[splits, ...]``."""
     aligned = dblstm.load(data)
     study = trials.of("4-bit DBLSTM", (plan.recipe, plan.rate), aligned.speakers.contents())
-
-    def test(number: int) -> dict[str, Any]:
-        split = aligned.speakers.split(number)
-        return run_split(plan.recipe, aligned, split, number, [plan.rate])[0]
-
-    splits = study.each("splits of DBLSTMs", test, zip(study.seeds(plan.splits)))
+    run = functools.partial(run_splits, plan.recipe, aligned)
+    cases = [((plan.rate,), number) for number in study.seeds(plan.splits)]
+    splits = [result for (result,) in study.each_mapped("splits of DBLSTMs", run, cases)]
     sizes = dataclasses.asdict(plan.recipe)
     return {"data": aligned.speakers.name, "recipe": sizes} | by_key(splits)
 
@@ -63,12 +61,9 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Fine-tunes at each of `PILOT_RATES`, and scores the validation speakers."""
     aligned = dblstm.load(data)
     study = trials.of("4-bit DBLSTM pilot", (FULL.recipe, PILOT_RATES), aligned.speakers.contents())
-
-    def validate(number: int) -> list[dict[str, Any]]:
-        split = aligned.speakers.split(number, is_pilot=True)
-        return run_split(FULL.recipe, aligned, split, number, PILOT_RATES)
-
-    splits = study.each("pilot splits of DBLSTMs", validate, zip(study.seeds(PILOT_SPLITS)))
+    run = functools.partial(run_splits, FULL.recipe, aligned, is_pilot=True)
+    cases = [(PILOT_RATES, number) for number in study.seeds(PILOT_SPLITS)]
+    splits = study.each_mapped("pilot splits of DBLSTMs", run, cases)
     return {
         "rates": PILOT_RATES,
         "by rate": [by_key(of_rate) for of_rate in zip(*splits, strict=True)],
@@ -181,7 +176,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "c",
             "A DBLSTM trains faster with fixed clipping thresholds than with learned ones.",
             fixed,
-            "CPU time saved in a training step, BAC versus PACT",
+            "Time saved in a training step (CPU time on a CPU), BAC versus PACT",
             _time_saved(results, "BAC"),
             claims.gain(TIME_SAVED),
             "%",

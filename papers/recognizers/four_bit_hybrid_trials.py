@@ -1,10 +1,11 @@
-"""Table 1 of arXiv:2108.12074 on one split of the speakers: a DBLSTM in float and in 4 bits.
+"""Table 1 of arXiv:2108.12074 on splits of the speakers: a DBLSTM in float and in 4 bits.
 
 One float network is fine-tuned under each policy, and in float too, on the same batches.
 """
 
 import dataclasses
 import functools
+import itertools
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -14,6 +15,8 @@ import numpy as np
 import optax
 
 from ... import quantize, speech
+from .. import mapped_runs
+from ..mapped_runs import map_runs
 from . import dblstm
 from .dblstm import AlignedSpeech, Frames
 from .speakers import LONGEST_SECONDS, Split
@@ -51,44 +54,79 @@ class Recipe:
     peak_rate: float = 1e-2
 
 
-def run_split(
-    recipe: Recipe, data: AlignedSpeech, split: Split, seed: int, rates: Sequence[float]
-) -> list[dict[str, Any]]:
-    """Returns a result for each of the learning rates at which fine-tuning may start.
+def run_splits(
+    recipe: Recipe,
+    data: AlignedSpeech,
+    rates: Sequence[float],
+    numbers: Sequence[int],
+    *,
+    is_pilot: bool = False,
+) -> list[list[dict[str, Any]]]:
+    """Returns a result for each split, and each learning rate at which fine-tuning may start.
 
     It has each speaker's "words", and ``[row]["errors"]`` and ``[row]["loss"]`` of each speaker.
     """
-    frames, scored = data.frames_of(split.train_indices), data.frames_of(split.test_indices)
-    score = functools.partial(_score, split, scored, _decoder(data, split))
-    models = _make_models(recipe, data.alignment.num_pdfs)
-    features, targets = frames.draw_segments(np.random.default_rng(seed), _CALIBRATION_BATCH)
-    sample = features, np.zeros(targets.shape, np.float32)
+    models, frames = _make_models(recipe, data.alignment.num_pdfs), data.on_device()
+    trials = [_Trial(data, number, is_pilot) for number in numbers]
 
-    in_float = _init(models["float"], jax.random.key(seed), *sample)
     knots = [0, recipe.steps / 10, recipe.steps], [0, recipe.peak_rate, 0]
-    in_float = _train(
-        models["float"], in_float, frames, np.interp(range(recipe.steps), *knots), seed
-    )
-    starts = {
-        row: in_float if row == "float" else _calibrate(model, in_float, *sample)
-        for row, model in models.items()
-    }
-    shared = {
-        "words": split.count_words(),
-        "frames": _count_frames(split, scored),
-        NOT_RETRAINED: score(models["MAX"], starts["MAX"]),
-    }
+    schedule = np.interp(range(recipe.steps), *knots)
+    runs = (x.plan(x.initialize(models["float"]), schedule) for x in trials)
+    in_float = map_runs(train, runs, frames, model=models["float"])
+    starts = [x.calibrate(models, weights) for x, weights in zip(trials, in_float, strict=True)]
+
+    results = []
+    for trial, start in zip(trials, starts, strict=True):
+        shared = trial.count() | {NOT_RETRAINED: trial.score(models["MAX"], start["MAX"])}
+        timed = _time_steps(models, start, data.frames_of(trial.split.train_indices))
+        results.append([shared | {"seconds": timed} for _ in rates])
 
     steps = np.arange(recipe.fine_tuning_steps)
     decay = 0.5 ** (steps * (_HALVINGS + 1) // len(steps))
-    results = []
-    for rate in rates:
-        scores = {
-            row: score(model, _train(model, starts[row], frames, rate * decay, seed))
+    pairs = list(itertools.product(range(len(trials)), range(len(rates))))
+    for row, model in models.items():
+        runs = (trials[i].plan(starts[i][row], rates[j] * decay) for i, j in pairs)
+        for (i, j), weights in zip(pairs, map_runs(train, runs, frames, model=model), strict=True):
+            results[i][j][row] = trials[i].score(model, weights)
+    return results
+
+
+class _Trial:
+    """A split of the speakers, whose number is also its seed."""
+
+    def __init__(self, data: AlignedSpeech, number: int, is_pilot: bool):
+        self._data, self._seed = data, number
+        self.split = data.speakers.split(number, is_pilot=is_pilot)
+        self._decoder = _decoder(data, self.split)
+        frames, generator = data.frames_of(self.split.train_indices), np.random.default_rng(number)
+        features, targets = frames.draw_segments(generator, _CALIBRATION_BATCH)
+        self._sample = features, np.zeros(targets.shape, np.float32)
+
+    def initialize(self, model: Any) -> Any:
+        return _init(model, jax.random.key(self._seed), *self._sample)
+
+    def calibrate(self, models: dict[str, Any], in_float: Any) -> dict[str, Any]:
+        """Returns the variables from which each row starts."""
+        return {
+            row: in_float if row == "float" else _calibrate(model, in_float, *self._sample)
             for row, model in models.items()
         }
-        results.append(shared | scores | {"seconds": _time_steps(models, starts, frames)})
-    return results
+
+    def plan(self, variables: Any, rates: np.ndarray) -> Any:
+        """Returns a run for `train`; those of equal length get the same batches."""
+        generator = np.random.default_rng([self._seed, len(rates)])
+        keys = generator.integers(2**32, size=(len(rates), 2), dtype=np.uint32)
+        draws = self._data.draw(self.split.train_indices, generator, len(rates), BATCH)
+        return variables, draws, keys, rates.astype(np.float32)
+
+    def count(self) -> dict[str, np.ndarray]:
+        """Returns each scored speaker's "words" and "frames"."""
+        scored = self._data.frames_of(self.split.test_indices)
+        return {"words": self.split.count_words(), "frames": _count_frames(self.split, scored)}
+
+    def score(self, model: Any, variables: Any) -> dict[str, np.ndarray]:
+        scored = self._data.frames_of(self.split.test_indices)
+        return _score(self.split, scored, self._decoder, model, variables)
 
 
 @functools.cache  # JAX keeps what it has compiled for a model
@@ -120,17 +158,16 @@ def _step(model: Any, variables: Any, state: Any, segments: Any, key: Any, rate:
     return optax.apply_updates(variables, optax.tree.scale(rate, updates)), state
 
 
-def _train(model: Any, variables: Any, frames: Frames, rates: np.ndarray, seed: int) -> Any:
-    """Takes a step at each rate; runs of equal length and seed get the same batches."""
-    generator = np.random.default_rng([seed, len(rates)])
-    keys = generator.integers(2**32, size=(len(rates), 2), dtype=np.uint32)
-    state = _ADAMW.init(variables)
-    for key, rate in zip(keys, rates.astype(np.float32), strict=True):
-        segments = frames.draw_segments(generator, BATCH)
-        variables, state = jax.block_until_ready(
-            _step(model, variables, state, segments, key, rate)
-        )
-    return variables
+def train(run: Any, frames: Any, *, model: Any) -> Any:
+    """Takes a step at each rate of a run: its variables, `Draws`, keys and learning rates."""
+    variables, (positions, starts), keys, rates = run
+
+    def step(carry: Any, inputs: Any) -> tuple[Any, None]:
+        starts, key, rate = inputs
+        segments = dblstm.take_segments(frames, positions, starts)
+        return _step(model, *carry, segments, key, rate), None
+
+    return jax.lax.scan(step, (variables, _ADAMW.init(variables)), (starts, keys, rates))[0][0]
 
 
 @jax.jit(static_argnums=0)
@@ -174,7 +211,9 @@ def _count_frames(split: Split, frames: Frames) -> np.ndarray:
 
 
 def _time_steps(models: dict[str, Any], starts: dict[str, Any], frames: Frames) -> dict[str, float]:
-    """Returns the median CPU seconds of a training step, with learned and with fixed thresholds."""
+    """Returns the median seconds of a training step, with learned and with fixed thresholds."""
+    # CPU time ignores other processes, but says nothing of an accelerator's work.
+    clock = time.perf_counter if mapped_runs.has_accelerator() else time.process_time
     # PACT is timed twice. This control shows what the clock makes of no difference.
     rows = {"PACT": "PACT", "BAC": "BAC", "PACT again": "PACT"}
     batch = frames.draw_segments(np.random.default_rng(0), BATCH), np.zeros(2, np.uint32)
@@ -182,9 +221,9 @@ def _time_steps(models: dict[str, Any], starts: dict[str, Any], frames: Frames) 
     seconds = {name: [] for name in rows}
     for turn in range(_TIMED_STEPS):
         for name in np.roll(list(rows), turn):  # interleaved, and none always comes first
-            row, started = rows[name], time.process_time()
+            row, started = rows[name], clock()
             jax.block_until_ready(
                 _step(models[row], starts[row], states[row], *batch, np.float32(0))
             )
-            seconds[name].append(time.process_time() - started)
+            seconds[name].append(clock() - started)
     return {name: float(np.median(times)) for name, times in seconds.items()}

@@ -7,6 +7,7 @@ the same further steps.
 
 import dataclasses
 import functools
+from collections.abc import Sequence
 from typing import Any
 
 import jax
@@ -15,9 +16,9 @@ import numpy as np
 from ... import quantize
 from .. import claims
 from ..claims import Claim, Control, Estimate, Row
-from ..trials import Trials, by_key
+from ..trials import Trials, by_key, by_setting
 from . import rnnt, split_figures
-from .rnnt import Study, Variables
+from .rnnt import Run, Study, Variables
 from .speaker_intervals import over_splits, predict_power
 
 RECIPE = "int4_bac_float_first"  # SAWB weights, bound-aware clipping, the first layer in float
@@ -48,7 +49,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Counts words and each model's errors, ``[splits, speakers]``."""
     study = Study(plan.setup, data, trials)
     numbers = study.trials.seeds(plan.splits)
-    retrained = _retrain_each(study, numbers, plan.steps, plan.rate)
+    (retrained,) = _retrain_each(study, numbers, plan.steps, [plan.rate]).values()
     return {"data": study.speakers.name, **_quantize_each(study, numbers), **retrained}
 
 
@@ -56,7 +57,7 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Scores the validation speakers, after QAT with each of the learning rates."""
     study = Study(FULL.setup, data, trials, is_pilot=True)
     numbers = study.trials.seeds(PILOT_SPLITS)
-    by_rate = {f"{rate:g}": _retrain_each(study, numbers, FULL.steps, rate) for rate in RATES}
+    by_rate = _retrain_each(study, numbers, FULL.steps, RATES)
     results = {"rates": by_rate, "test_speakers": study.speakers.num_tested}
     return results | _quantize_each(study, numbers)
 
@@ -66,9 +67,13 @@ def _quantize_each(study: Study, numbers: range) -> dict[str, Any]:
     return by_key(study.trials.each("RNN-Ts", functools.partial(_quantize, study), cases))
 
 
-def _retrain_each(study: Study, numbers: range, steps: int, rate: float) -> dict[str, Any]:
-    cases = [(number, steps, rate) for number in numbers]
-    return by_key(study.trials.each("retrained RNN-Ts", functools.partial(_retrain, study), cases))
+def _retrain_each(
+    study: Study, numbers: range, steps: int, rates: Sequence[float]
+) -> dict[str, Any]:
+    """Returns the results of `_retrain` by their first learning rate."""
+    cases = [(steps, (rate, number)) for rate in rates for number in numbers]
+    runs = study.trials.each_mapped("retrained RNN-Ts", functools.partial(_retrain, study), cases)
+    return by_setting([f"{rate:g}" for rate in rates], runs)
 
 
 def _quantize(study: Study, number: int) -> dict[str, Any]:
@@ -83,18 +88,24 @@ def _quantize(study: Study, number: int) -> dict[str, Any]:
     return {name: x.astype(int) for name, x in counts.items()}
 
 
-def _retrain(study: Study, number: int, steps: int, rate: float) -> dict[str, Any]:
-    """Scores a split's baseline after further steps in float, and after QAT."""
+def _retrain(study: Study, steps: int, runs: Sequence[tuple[float, int]]) -> list[dict[str, Any]]:
+    """Scores baselines after further steps in float, and after QAT; a run is a rate and a split."""
+    numbers = [number for _, number in runs]
     # Section 3.3: the rate falls to a fortieth in eight of ten epochs, and then stays.
-    rates = np.interp(range(steps), [0, 0.8 * steps], [rate, rate / 40])
+    rates = [np.interp(range(steps), [0, 0.8 * steps], [rate, rate / 40]) for rate, _ in runs]
     starts = {
-        "float": (study.model, study.baseline(number)),
-        "recipe": _calibrate(study, RECIPE, number),
+        "float": (study.model, study.baselines(numbers)),
+        "recipe": (
+            _quantized(study.model, RECIPE),
+            [_calibrate(study, RECIPE, x)[1] for x in numbers],
+        ),
     }
-    errors = {}
+    errors = [{} for _ in runs]
     for name, (model, variables) in starts.items():
-        variables = study.train(model, variables, number, rates, _RETRAINING_SEED)
-        errors[name] = study.count_errors(model, variables, number).astype(int)
+        planned = [Run(*parts) for parts in zip(numbers, variables, rates, strict=True)]
+        trained = study.train(model, planned, _RETRAINING_SEED)
+        for of_run, number, variables in zip(errors, numbers, trained, strict=True):
+            of_run[name] = study.count_errors(model, variables, number).astype(int)
     return errors
 
 

@@ -5,6 +5,7 @@ Each method is one public call in `add_noise`. The papers' epochs are here share
 
 import dataclasses
 import functools
+from collections.abc import Sequence
 from typing import Any
 
 import jax
@@ -35,27 +36,53 @@ class Recipe:
     sampling: float = 0.0  # probability of a label from the language model; 1 - p
     seed: int = 1  # of the batches, masks and dropout after the shared first steps
 
+    def at(self, progress: float) -> "Recipe":
+        """Returns the regularizers that are on after a share of the steps."""
+        # arXiv:2203.15176, section 4.1: the last five epochs are clean, and smoothing comes first.
+        # arXiv:2108.10803 perturbs up to the last step.
+        if self.length and self.nbest:
+            smooths, perturbs = progress < 15 / 35, 15 / 35 <= progress < 30 / 35
+        else:
+            smooths = perturbs = progress < 25 / 30
+        length = {"length": self.length, "drop_run": self.drop_run} if perturbs else {}
+        nbest = self.nbest if smooths else 0.0
+        return Recipe(nbest=nbest, switchout=self.switchout, sampling=self.sampling, **length)
 
-def train(study: Study, recipe: Recipe, number: int) -> Variables:
-    """Returns a split's RNN-T after training with a recipe."""
+
+@dataclasses.dataclass(frozen=True)
+class _Noise:
+    """`add_noise` as a value, so that equal noise shares a compiled program."""
+
+    recipe: Recipe
+    vocabulary_size: int
+
+    def __call__(self, key: jax.Array, batch: Batch, aids: dict[str, Any]) -> Batch:
+        return add_noise(key, batch, self.recipe, vocabulary_size=self.vocabulary_size, **aids)
+
+
+def train(study: Study, recipe: Recipe, numbers: Sequence[int]) -> list[Variables]:
+    """Returns the RNN-Ts of some splits after training with a recipe."""
     if recipe == Recipe():
-        return study.baseline(number)
-    noise = functools.partial(
-        add_noise,
-        recipe=recipe,
-        vocabulary_size=len(study.vocabulary),
-        alternatives=list_alternatives(study, number) if recipe.nbest else None,
-        language_model=train_language_model(study, number) if recipe.sampling else None,
-    )
-    return study.train_main_stage(number, noise, recipe.seed)
+        return study.baselines(numbers)
+
+    def noise_at(progress: float) -> _Noise | None:
+        active = recipe.at(progress)
+        return None if active == Recipe() else _Noise(active, len(study.vocabulary))
+
+    def aids_of(number: int) -> dict[str, Any]:
+        return {
+            "alternatives": list_alternatives(study, number) if recipe.nbest else None,
+            "language_model": train_language_model(study, number) if recipe.sampling else None,
+        }
+
+    return study.train_main_stage(numbers, recipe.seed, noise_at, aids_of)
 
 
 def add_noise(
     key: jax.Array,
     batch: Batch,
-    progress: float,
-    *,
     recipe: Recipe,
+    *,
     vocabulary_size: int,
     alternatives: Any = None,
     language_model: Any = None,
@@ -65,8 +92,7 @@ def add_noise(
     Args:
         key: random key.
         batch: of `SpeedReplicas`.
-        progress: the share of the steps that is done.
-        recipe: the strengths.
+        recipe: the strengths in this step, from `Recipe.at`.
         vocabulary_size: number of labels, with the blank.
         alternatives: for n-best smoothing, the result of `list_alternatives`.
         language_model: for scheduled sampling, the result of `train_language_model`.
@@ -74,12 +100,7 @@ def add_noise(
     length_key, nbest_key, switch_key, sampling_key = jax.random.split(key, 4)
     log_mel, paddings, labels = batch["log_mel"], batch["paddings"], batch["labels"]
 
-    # arXiv:2203.15176, section 4.1: the last five epochs are clean, and smoothing comes first.
-    if recipe.length and recipe.nbest:
-        smooths, perturbs = progress < 15 / 35, 15 / 35 <= progress < 30 / 35
-    else:
-        smooths = perturbs = progress < 25 / 30
-    if recipe.length and perturbs:
+    if recipe.length:
         log_mel, paddings = speech.drop_and_insert(
             length_key,
             log_mel,
@@ -88,22 +109,31 @@ def add_noise(
             insert_probability=recipe.length,
             drop_run=recipe.drop_run,
         )
-    if recipe.nbest and smooths:
+    if recipe.nbest:
         # The batch keeps its shape, so a hypothesis that is too long for it is left out.
         hypotheses, width = alternatives[batch["index"]], labels.shape[1]
-        fits = np.count_nonzero(hypotheses, axis=2, keepdims=True) <= width
-        hypotheses = np.where(fits, hypotheses[:, :, :width], 0)
-        labels, _ = _nbest_smooth(
+        fits = jnp.count_nonzero(hypotheses, axis=2, keepdims=True) <= width
+        hypotheses = jnp.where(fits, hypotheses[:, :, :width], 0)
+        labels, _ = speech.nbest_smooth(
             nbest_key, labels, labels == 0, hypotheses, hypotheses == 0, probability=recipe.nbest
         )
 
-    # arXiv:2108.10803 keeps the targets, and perturbs the predictor's input up to the last step.
+    # arXiv:2108.10803 keeps the targets, and perturbs the predictor's input.
     prefixes = labels
     if recipe.switchout:
         options = {"vocabulary_size": vocabulary_size, "temperature": recipe.switchout}
         prefixes = speech.bernoulli_switchout(switch_key, prefixes, labels == 0, **options)
     if recipe.sampling:
-        prefixes = _sample(*language_model, sampling_key, prefixes, recipe.sampling)
+        model: Any = speech.LanguageModel(_LANGUAGE_MODEL, vocabulary_size)
+        prefixes = speech.top_k_sampling(
+            sampling_key,
+            prefixes,
+            prefixes == 0,
+            language_model_step=model.bind(language_model).step,
+            initial_state=model.initial_state(len(labels)),
+            rate=recipe.sampling,
+            top_k=TOP_K,
+        )
     return {"log_mel": log_mel, "paddings": paddings, "labels": labels, "prefixes": prefixes}
 
 
@@ -125,7 +155,7 @@ def list_alternatives(study: Study, number: int) -> np.ndarray:
     return study.trials.arrays(("alternatives", number), search)["labels"]
 
 
-def train_language_model(study: Study, number: int) -> tuple[speech.LanguageModel, Variables]:
+def train_language_model(study: Study, number: int) -> Variables:
     """Trains a one-layer LSTM on a split's training transcripts."""
     texts = study.split(number).corpus.train.texts
     labels = np.zeros((len(texts), study.replicas.label_width), np.int32)
@@ -136,25 +166,7 @@ def train_language_model(study: Study, number: int) -> tuple[speech.LanguageMode
     steps = _LANGUAGE_MODEL_EPOCHS * len(study.speakers.numbers) // (2 * BATCH_SIZE)
     batches = np.random.default_rng(number).choice(labels, (steps, BATCH_SIZE))
     model = speech.LanguageModel(_LANGUAGE_MODEL, len(study.vocabulary))
-    return model, _fit_language_model(model, jax.random.key(number), batches)
-
-
-_nbest_smooth = jax.jit(speech.nbest_smooth)
-
-
-@jax.jit(static_argnums=0)
-def _sample(
-    model: speech.LanguageModel, variables: Any, key: jax.Array, labels: jax.Array, rate: float
-) -> jax.Array:
-    return speech.top_k_sampling(
-        key,
-        labels,
-        labels == 0,
-        language_model_step=model.bind(variables).step,
-        initial_state=model.initial_state(len(labels)),
-        rate=rate,
-        top_k=TOP_K,
-    )
+    return _fit_language_model(model, jax.random.key(number), batches)
 
 
 @jax.jit(static_argnums=0)

@@ -5,6 +5,7 @@ A trial is one training run, so the two papers share their baselines. `regulariz
 
 import dataclasses
 import functools
+import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -13,7 +14,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ... import speech
-from ..trials import Trials, by_key
+from ..trials import Trials, by_setting
 from . import regularized_training, rnnt
 from .regularized_training import Recipe
 from .rnnt import Study
@@ -69,24 +70,25 @@ def pilot(data: str | None, trials: Trials, methods: Sequence[str]) -> dict[str,
 
 def _compare(study: Study, recipes: Mapping[str, Recipe], num_splits: int) -> dict[str, Any]:
     numbers = study.trials.seeds(num_splits)
-    cases = [(recipe, number) for number in numbers for recipe in recipes.values()]
-    scores = study.trials.each("training runs", functools.partial(_score, study), cases)
-    by_case = dict(zip(cases, scores, strict=True))
+
+    def train_and_score(recipe: Recipe, numbers: Sequence[int]) -> list[dict[str, Any]]:
+        trained = regularized_training.train(study, recipe, numbers)
+        return [_score(study, *pair) for pair in zip(trained, numbers, strict=True)]
+
+    cases = itertools.product(recipes.values(), numbers)
+    scores = study.trials.each_mapped("training runs", train_and_score, cases)
     return {
         "data": study.speakers.name,
         "steps": study.setup.steps,
         "recipes": {name: dataclasses.asdict(recipe) for name, recipe in recipes.items()},
         "words": [study.count_words(number).astype(int).tolist() for number in numbers],
-        "runs": {
-            name: by_key([by_case[recipe, number] for number in numbers])
-            for name, recipe in recipes.items()
-        },
+        "runs": by_setting(recipes, scores),
     }
 
 
-def _score(study: Study, recipe: Recipe, number: int) -> dict[str, Any]:
+def _score(study: Study, variables: Any, number: int) -> dict[str, Any]:
     """Measures each speaker's word errors, and exposure bias in nats."""
-    variables, split = regularized_training.train(study, recipe, number), study.split(number)
+    split = study.split(number)
     measure_bias = functools.partial(_exposure_bias, study.model, variables)
     rises = study.replicas.map(measure_bias, split.test_indices, replica=0)
     return {

@@ -6,8 +6,9 @@ stages, take equally many steps as what they are compared with, and read the sam
 
 import dataclasses
 import functools
-from collections.abc import Callable
-from typing import Any
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -15,12 +16,13 @@ import numpy as np
 import optax
 
 from ... import init_state, speech, train_step
+from ..mapped_runs import map_runs
 from ..trials import Trials
 from . import speakers
 from .speed_replicas import BATCH_SIZE, Batch, SpeedReplicas
 
 Variables = dict[str, Any]
-Noise = Callable[[jax.Array, Batch, float], Batch]  # of a key, a batch, and the share of steps done
+Noise = Callable[[jax.Array, Batch, Any], Batch]  # of a key, a batch and a run's aids; hashable
 
 NETWORK = speech.TransducerConfig(
     encoder_layers=2,
@@ -73,6 +75,15 @@ SHORT = Setup(generated_speakers=40, replicas=2, shapes=1, first_steps=200, step
 FULL = Setup(generated_speakers=96, replicas=4, shapes=3, first_steps=300, steps=700)
 
 
+class Run(NamedTuple):
+    """What may differ between the runs that are trained together."""
+
+    split: int
+    start: Variables
+    rates: np.ndarray  # [steps] learning rates
+    aids: Any = None  # arrays that the noise needs, such as the weights of a language model
+
+
 class Study:
     """The recordings, and the baseline of each split, which is trained when first needed."""
 
@@ -89,44 +100,66 @@ class Study:
         """The features of all recordings."""
         return SpeedReplicas(self.speakers.corpus, self.setup.replicas, self.setup.shapes)
 
-    def baseline(self, number: int) -> Variables:
-        """Returns a split's RNN-T without the papers' regularizers."""
-        return self.trials.arrays(("baseline", number), lambda: self.train_main_stage(number))
+    def baselines(self, numbers: Sequence[int]) -> list[Variables]:
+        """Returns the RNN-Ts of some splits, without the papers' regularizers."""
+        return self.trials.arrays_of_each("baseline", self.train_main_stage, numbers)
 
-    def train_main_stage(self, number: int, noise: Noise | None = None, seed: int = 1) -> Variables:
-        """Trains a split's RNN-T from the end of the shared first steps."""
-        start = self.trials.arrays(("first steps", number), lambda: self._train_first_stage(number))
+    def baseline(self, number: int) -> Variables:
+        """Returns the baseline of one split."""
+        return self.baselines([number])[0]
+
+    def train_main_stage(
+        self,
+        numbers: Sequence[int],
+        seed: int = 1,
+        noise_at: Callable[[float], Noise | None] | None = None,
+        aids_of: Callable[[int], Any] = lambda _: None,
+    ) -> list[Variables]:
+        """Trains from the end of each split's shared first steps; for the noise see `train`."""
+        starts = self.trials.arrays_of_each("first steps", self._train_first_stage, numbers)
         steps = self.setup.steps
         # The new optimizer gets a short warmup. The rate is held, and then decays to zero.
         rates = PEAK_RATE * np.interp(
             range(steps), [-1, steps / 30, steps / 4, steps], [0, 1, 1, 0]
         )
-        return self.train(self.model, start, number, rates, seed, noise)
+        runs = [Run(x, start, rates, aids_of(x)) for x, start in zip(numbers, starts, strict=True)]
+        return self.train(self.model, runs, seed, noise_at)
 
     def train(
         self,
         model: speech.Transducer,
-        variables: Variables,
-        number: int,
-        rates: np.ndarray,
+        runs: Sequence[Run],
         seed: int,
-        noise: Noise | None = None,
-    ) -> Variables:
-        """Takes a step of AdamW for each learning rate, on the training speakers of a split."""
-        seed = int(np.random.SeedSequence([number, seed]).generate_state(1)[0] >> 1)
-        batches = self.replicas.stream(self.split(number).train_indices, seed)
-        dropout_key, noise_key = jax.random.split(jax.random.key(seed))
-        state = init_state(jax.device_put(variables), _OPTIMIZER, dropout_key)
-        take_step = _compile_step(model)
-        for step, rate in enumerate(rates.astype(np.float32)):
-            batch = next(batches)
-            if noise is not None:
-                batch = noise(jax.random.fold_in(noise_key, step), batch, step / len(rates))
-            inputs = {name: batch[name] for name in ("log_mel", "paddings", "labels")}
-            inputs["prefixes"] = batch.get("prefixes", batch["labels"])
-            state.opt_state[1].hyperparams["learning_rate"] = rate  # AdamW is second in the chain
-            state, _ = jax.block_until_ready(take_step(state, inputs))
-        return state.params
+        noise_at: Callable[[float], Noise | None] | None = None,
+    ) -> list[Variables]:
+        """Takes a step of AdamW for each of a run's learning rates; all runs have equally many.
+
+        Args:
+            model: the network, in float or quantized.
+            runs: what is trained, and on which split's training speakers.
+            seed: of the batches, masks and dropout.
+            noise_at: gives the noise, if any, after a share of the steps.
+        """
+        steps = len(runs[0].rates)
+        # Plans of one length let all stages of a network share their compiled program.
+        length = max(steps, self.setup.first_steps, self.setup.steps)
+        states, plans = [], []
+        for run in runs:
+            own_seed = int(np.random.SeedSequence([run.split, seed]).generate_state(1)[0] >> 1)
+            batches = self.replicas.schedule(self.split(run.split).train_indices, own_seed, length)
+            dropout_key, noise_key = jax.random.split(jax.random.key(own_seed))
+            states.append(init_state(jax.device_put(run.start), _OPTIMIZER, dropout_key))
+            plans.append((*batches, np.resize(np.float32(run.rates), length), noise_key))
+
+        # Noise may change the shapes, so each phase with other noise is a program of its own.
+        phases = itertools.groupby(range(steps), lambda x: noise_at and noise_at(x / steps))
+        for noise, phase in phases:
+            numbers = list(phase)
+            shared = self.replicas.on_device, np.int32([numbers[0], numbers[-1] + 1])
+            aids = [run.aids if noise else None for run in runs]
+            inputs = zip(states, plans, aids, strict=True)
+            states = list(map_runs(take_steps, inputs, shared, model=model, noise=noise))
+        return [state.params for state in states]
 
     def sample_inputs(self, number: int) -> tuple[Any, ...]:
         """Returns the inputs of one training batch, to initialize or calibrate a network."""
@@ -155,11 +188,14 @@ class Study:
         spoken = split.corpus.train.texts[sample]
         return 100 * speech.word_error_rate(spoken, heard, num_samples=1).rate
 
-    def _train_first_stage(self, number: int) -> Variables:
-        variables = _initialize(self.model, jax.random.key(number), *self.sample_inputs(number))
+    def _train_first_stage(self, numbers: Sequence[int]) -> list[Variables]:
         steps = self.setup.first_steps
         rates = PEAK_RATE * np.interp(range(steps), [-1, steps / 5], [0, 1])
-        return self.train(self.model, variables, number, rates, seed=0)
+        runs = [
+            Run(x, _initialize(self.model, jax.random.key(x), *self.sample_inputs(x)), rates)
+            for x in numbers
+        ]
+        return self.train(self.model, runs, seed=0)
 
     def _transcribe(
         self, model: speech.Transducer, variables: Variables, indices: np.ndarray, replica: int
@@ -195,6 +231,28 @@ def _initialize(model: speech.Transducer, key: jax.Array, *inputs: jax.Array) ->
     return variables
 
 
+def take_steps(run: Any, shared: Any, *, model: speech.Transducer, noise: Noise | None) -> Any:
+    """Returns a run's state after the steps of a phase; `Study.train` prepares the arguments."""
+    state, (shapes, rows, rates, noise_key), aids = run
+    buckets, (first, stop) = shared
+    take_step = _make_step(model)
+
+    def step(number: jax.Array, state: Any) -> Any:
+        def train_on(batch: Batch, state: Any) -> Any:
+            if noise is not None:
+                batch = noise(jax.random.fold_in(noise_key, number), batch, aids)
+            return take_step(state, {"prefixes": batch["labels"]} | batch)[0]
+
+        # Mapped runs meet different shapes in one step, and then compute all branches. The rows
+        # are taken outside of these, where the data set would be copied for each run.
+        batches = jax.tree.map(lambda x: x.take(rows[number], axis=0, mode="clip"), buckets)
+        branches = [functools.partial(train_on, batch) for batch in batches]
+        opt_state = optax.tree.set(state.opt_state, learning_rate=rates[number])
+        return jax.lax.switch(shapes[number], branches, state._replace(opt_state=opt_state))
+
+    return jax.lax.fori_loop(first, stop, step, state)
+
+
 def _make_step(model: speech.Transducer) -> Callable[..., Any]:
     def loss(variables: Variables, batch: Batch, key: jax.Array) -> tuple[jax.Array, Any]:
         mask_key, dropout_key = jax.random.split(key)
@@ -210,10 +268,7 @@ def _make_step(model: speech.Transducer) -> Callable[..., Any]:
         losses += CTC_WEIGHT * speech.ctc_loss(network.connect(encoded), *targets)
         return losses.sum() / (1 - label_paddings).sum(), {}
 
-    return jax.jit(train_step(loss, _OPTIMIZER))
-
-
-_compile_step: Any = functools.cache(_make_step)  # Equal models share a program.
+    return train_step(loss, _OPTIMIZER)
 
 
 @jax.jit(static_argnums=0)

@@ -5,6 +5,7 @@ that `speech.batches` fits to the whole corpus, so that no split needs a compila
 """
 
 import collections
+import functools
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -41,38 +42,53 @@ class SpeedReplicas:
         self._buckets = [_concatenate(by_shape[shape]) for shape in sorted(by_shape)]
         self.label_width = max(bucket["labels"].shape[1] for bucket in self._buckets)
 
-    def batches(
+    @functools.cached_property
+    def on_device(self) -> list[Batch]:
+        """The rows of each shape, which `schedule` refers to."""
+        return jax.device_put(self._buckets)
+
+    def batches(self, indices: np.ndarray, replica: int) -> Iterator[Batch]:
+        """Yields one pass over some recordings of a replica."""
+        for shape, rows in self._plan_pass(indices, replica):
+            yield {name: column[rows] for name, column in self._buckets[shape].items()}
+
+    def schedule(self, indices: np.ndarray, seed: int, steps: int) -> tuple[np.ndarray, np.ndarray]:
+        """Plans shuffled batches of some recordings, one replica after another.
+
+        Returns the number of each batch's shape ``[steps]``, and its rows ``[steps, batch]``.
+        """
+        order, planned = np.random.default_rng(seed), []
+        while len(planned) < steps:
+            for replica in order.permutation(self.num_replicas).tolist():
+                planned += self._plan_pass(indices, replica, order)
+        shapes, rows = zip(*planned[:steps], strict=True)
+        return np.array(shapes, np.int32), np.array(rows, np.int32)
+
+    def _plan_pass(
         self, indices: np.ndarray, replica: int, order: np.random.Generator | None = None
-    ) -> Iterator[Batch]:
-        """Yields one pass over some recordings of a replica, shuffled if there is a generator.
+    ) -> list[tuple[int, np.ndarray]]:
+        """Returns the shape and the rows of each batch, shuffled if there is a generator.
 
         Rows are repeated to fill the last batch of each shape.
         """
         planned = []
-        for bucket in self._buckets:
+        for shape, bucket in enumerate(self._buckets):
             is_chosen = np.isin(bucket["index"], indices) & (bucket["replica"] == replica)
             rows = np.flatnonzero(is_chosen)
             rows = rows if order is None else order.permutation(rows)
             num_batches = -(-len(rows) // BATCH_SIZE)
-            planned += [(bucket, part) for part in np.resize(rows, (num_batches, BATCH_SIZE))]
-        for number in range(len(planned)) if order is None else order.permutation(len(planned)):
-            bucket, rows = planned[number]
-            yield {name: column[rows] for name, column in bucket.items()}
-
-    def stream(self, indices: np.ndarray, seed: int) -> Iterator[Batch]:
-        """Yields shuffled batches of some recordings without end, one replica after another."""
-        order = np.random.default_rng(seed)
-        while True:
-            for replica in order.permutation(self.num_replicas).tolist():
-                yield from self.batches(indices, replica, order)
+            planned += [(shape, part) for part in np.resize(rows, (num_batches, BATCH_SIZE))]
+        return planned if order is None else [planned[x] for x in order.permutation(len(planned))]
 
     def map(
         self, function: Callable[[Batch], Any], indices: np.ndarray, replica: int
     ) -> list[np.ndarray]:
         """Applies a function to batches, and returns its result for each of some recordings."""
+        # All batches are dispatched before the first result is awaited.
+        pending = [(batch["index"], function(batch)) for batch in self.batches(indices, replica)]
         results = {}
-        for batch in self.batches(indices, replica):
-            results.update(zip(batch["index"], np.asarray(function(batch)), strict=True))
+        for rows, found in jax.device_get(pending):
+            results.update(zip(rows, found, strict=True))
         return [results[index] for index in indices]
 
 

@@ -20,16 +20,15 @@ ALTERNATIVES = np.tile(np.int32([[4, 4, 0, 0, 0], [5, 5, 5, 5, 5]]), (4, 1, 1))
 
 
 def add_noise(recipe, progress=0.0):
-    model = speech.LanguageModel(speech.LanguageModelConfig(size=4, embedding_size=2), 6)
+    model = speech.LanguageModel(regularized_training._LANGUAGE_MODEL, 6)
     shapes = jax.eval_shape(model.init, jax.random.key(0), BATCH["labels"])
     return regularized_training.add_noise(
         jax.random.key(0),
         BATCH,
-        progress,
-        recipe=recipe,
+        recipe.at(progress),
         vocabulary_size=6,
         alternatives=ALTERNATIVES,
-        language_model=(model, jax.tree.map(lambda x: np.zeros(x.shape, x.dtype), shapes)),
+        language_model=jax.tree.map(lambda x: jax.numpy.zeros(x.shape, x.dtype), shapes),
     )
 
 
@@ -40,20 +39,19 @@ def changed(batch):
 
 
 @pytest.mark.parametrize(
-    ("method", "module", "function"),
+    ("method", "function"),
     [
-        ("length", speech, "drop_and_insert"),
-        ("nbest", regularized_training, "_nbest_smooth"),
-        ("switchout", speech, "bernoulli_switchout"),
-        ("sampling", speech, "top_k_sampling"),
+        ("length", "drop_and_insert"),
+        ("nbest", "nbest_smooth"),
+        ("switchout", "bernoulli_switchout"),
+        ("sampling", "top_k_sampling"),
     ],
 )
-def test_the_full_experiment_calls_the_published_method(method, module, function, monkeypatch):
+def test_the_full_experiment_calls_the_published_method(method, function, monkeypatch):
     def stop(*args, **kwargs):
         raise InterruptedError
 
-    regularized_training._sample.clear_cache()
-    monkeypatch.setattr(module, function, stop)
+    monkeypatch.setattr(speech, function, stop)
     with pytest.raises(InterruptedError):
         add_noise(regularizer_study.TUNED[method])
 

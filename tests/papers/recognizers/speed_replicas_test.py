@@ -1,7 +1,6 @@
 """The features that all splits of a study share."""
 
-import itertools
-
+import jax
 import numpy as np
 import pytest
 
@@ -25,7 +24,11 @@ def replicas(data):
 def test_every_split_trains_on_its_own_recordings_in_the_same_shapes(data, replicas):
     shapes = []
     for split in map(data.split, range(3)):
-        batches = list(itertools.islice(replicas.stream(split.train_indices, seed=0), 12))
+        buckets = jax.device_get(replicas.on_device)
+        batches = [
+            {name: column[rows] for name, column in buckets[shape].items()}
+            for shape, rows in zip(*replicas.schedule(split.train_indices, 0, 12), strict=True)
+        ]
         assert {index for batch in batches for index in batch["index"]} == set(split.train_indices)
         assert {replica for batch in batches for replica in batch["replica"]} == {0, 1}
         shapes.append({(batch["log_mel"].shape, batch["labels"].shape) for batch in batches})
