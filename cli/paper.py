@@ -3,7 +3,7 @@
 import dataclasses
 import shlex
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import tyro
 
@@ -23,7 +23,8 @@ interrupted experiment. Measurements are repeated if the code has changed.
 examples:
   gossamer paper
   gossamer paper 2110.11199
-  gossamer paper 2203.15176 --full --data an4.tsv"""
+  gossamer paper 2203.15176 --full --data an4.tsv
+  gossamer paper 2110.11199 --scale medium --data recordings.tsv"""
 
 _PAGE, _RECORD = "report.html", "result.json"
 _SEEDS = range(1000)  # tests derive a key for each step from the seed, within 32 bits
@@ -36,6 +37,9 @@ class _Arguments:
     full: bool = False
     """Run the full experiment, with more seeds and longer training runs. Takes up to a few
     hours."""
+    scale: Literal["medium", "paper"] | None = None
+    """Run a larger experiment, for a GPU or TPU, and first estimate its time. `paper` has the
+    paper's LSTM layers, batch size and workers. Only for 2110.11199 and 2112.01433."""
     pilot: bool = False
     """Run the pilot instead, which tunes the methods and estimates the full experiment's power on
     validation data."""
@@ -63,11 +67,14 @@ def main(words: list[str]) -> int:
         raise ValueError(f"{arguments.run} is a file; give `--run` a folder for the pages.")
     if arguments.seed not in _SEEDS:
         raise ValueError(f"`--seed` must be from 0 to {_SEEDS[-1]}, got {arguments.seed}.")
-    if arguments.full and arguments.pilot:
-        raise ValueError("`--pilot` and `--full` are separate runs; pass one of them.")
+    if arguments.full + arguments.pilot + bool(arguments.scale) > 1:
+        raise ValueError("`--pilot`, `--full` and `--scale` are separate runs; pass one of them.")
     from ..papers import report  # after parsing, for quick help
 
-    form = "pilot" if arguments.pilot else "full" if arguments.full else ""
+    form = "pilot" if arguments.pilot else "full" if arguments.full else arguments.scale or ""
+    plan = paper.load().FULL if arguments.full else paper.load().SHORT
+    if arguments.scale:
+        plan = report.find_scale(paper, arguments.scale)
     folder = folder_of(paper, arguments.run, form=form, seed=arguments.seed)
     outputs = [_RECORD] if arguments.pilot else [_PAGE, "figure.png", _RECORD]
     with own_files.protect([folder / name for name in outputs], overwrite=arguments.overwrite):
@@ -76,10 +83,11 @@ def main(words: list[str]) -> int:
             results = report.run_pilot(paper, arguments.data, folder, arguments.seed)
             summary = "\n".join(paper.load().describe_design(results))
         else:
-            plan = paper.load().FULL if arguments.full else paper.load().SHORT
+            if arguments.scale:
+                show(report.estimate_time(paper, plan))
             command = shlex.join(["gossamer", "paper", *words])
             results = report.run(paper, plan, arguments.data, folder, command, arguments.seed)
-            summary = report.for_terminal(paper, results, is_full=arguments.full)
+            summary = report.for_terminal(paper, plan, results)
     show(summary)
     show(f"Report: {folder / outputs[0]}")
     return 0
@@ -88,7 +96,7 @@ def main(words: list[str]) -> int:
 def folder_of(
     paper: catalog.Paper, run: Path = _Arguments.run, *, form: str = "", seed: int = 0
 ) -> Path:
-    """Returns where the results of a paper go; `form` is "full", "pilot", or empty if quick."""
+    """Returns the folder of a paper's results; `form` is "full", "pilot", a scale, or empty."""
     name = f"{paper.number}-{form}" if form else paper.number
     return run / (f"{name}-seed-{seed}" if seed else name)
 

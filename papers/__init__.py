@@ -12,6 +12,7 @@
 and where it needs them
 
     compare_sizes(plan)            the paper's networks, batches and steps beside a plan's, as rows
+    SCALES, estimate_seconds(plan) larger plans by their names, and their time on one device
     pilot(data, trials)            tunes strengths and measures scatter, on validation data only
     describe_design(pilot)         sentences on the full plan: its size, its strengths, its power
     tabulate(results)              tables by their captions: rows of strings, the header first

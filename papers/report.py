@@ -3,6 +3,7 @@
 A folder of papers holds
 
     NUMBER/ or NUMBER-full/    report.html, figure.png, and result.json with results and verdicts
+    NUMBER-medium/             the same of a `--scale`
     NUMBER-pilot/              result.json of the pilot, from which the full plan was chosen
     NUMBER-seed-3/             the same of a run with another seed than 0
     trials/                    every measurement made so far, see `trials`
@@ -13,6 +14,8 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
+
+import jax
 
 from ..core.files import page, whole_file
 from ..core.guards.texts import show
@@ -44,11 +47,29 @@ def run(
     """
     trials = _open_trials(paper, data, folder, seed)
     results = paper.load().measure(plan, data, trials)
-    is_full = plan is paper.load().FULL
+    form = _name_plan(paper, plan)
     folder.mkdir(parents=True, exist_ok=True)
-    _write_record(paper, "long" if is_full else "short", data, trials, results, folder)
+    _write_record(
+        paper, {"full": "long", "quick": "short"}.get(form, form), data, trials, results, folder
+    )
     _write_page(paper, plan, results, trials.origins(), folder, command)
     return results
+
+
+def find_scale(paper: Paper, scale: str) -> Any:
+    """Returns the plan of a scale."""
+    if not hasattr(paper.load(), "SCALES"):
+        raise ValueError(f"the test of {paper.number} has no `--scale`; its largest is `--full`.")
+    return paper.load().SCALES[scale]
+
+
+def estimate_time(paper: Paper, plan: Any) -> str:
+    """Says how long a scale trains on this machine."""
+    hours = paper.load().estimate_seconds(plan) / 3600
+    return (
+        f"Training takes about {hours:,.1f} hours on one {jax.devices()[0].device_kind}, by the "
+        "time of one gradient. Compilation and scoring come on top."
+    )
 
 
 def run_pilot(paper: Paper, data: str | None, folder: Path, seed: int = 0) -> dict[str, Any]:
@@ -102,10 +123,10 @@ def _write_page(
 ) -> None:
     """Judges results, and writes their page and figure."""
     test = paper.load()
-    claims, is_full = test.judge(results), plan is test.FULL
+    claims, name = test.judge(results), _name_plan(paper, plan)
     long_form = _read_long_form(paper)
     header, *rows = wording.beside_paper(test.compare(results), long_form["figures"])
-    form = _describe_form(long_form, is_full)
+    form = _describe_form(long_form, name)
     png = page.write_figure(test.draw(results), folder / "figure")
     cards = [_card(claim, long_form["verdicts"]) for claim in claims]
     tables = [
@@ -124,7 +145,7 @@ def _write_page(
     text = page.render(
         *sections,
         title=f"arXiv:{paper.number}",
-        topic=f"arXiv:{paper.number}, the {'full' if is_full else 'quick'} experiment",
+        topic=f"arXiv:{paper.number}, the {name} experiment",
         heading=paper.subject,
         verdict=wording.summarize(claims),
         overview=page.facts({"Data": results["data"]}),
@@ -134,11 +155,12 @@ def _write_page(
     whole_file.write_text(folder / "report.html", text)
 
 
-def for_terminal(paper: Paper, results: dict[str, Any], *, is_full: bool) -> str:
+def for_terminal(paper: Paper, plan: Any, results: dict[str, Any]) -> str:
     """Formats the main figures of a run, beside those of the paper and of the manual."""
     long_form = _read_long_form(paper)
     table = wording.beside_paper(paper.load().compare(results), long_form["figures"])
-    return wording.as_text(table, _describe_form(long_form, is_full), paper.load().judge(results))
+    form = _describe_form(long_form, _name_plan(paper, plan))
+    return wording.as_text(table, form, paper.load().judge(results))
 
 
 def tables_of(paper: Paper, results: dict[str, Any]) -> dict[str, list[list[str]]]:
@@ -165,11 +187,17 @@ def _read_long_form(paper: Paper) -> dict[str, Any]:
     return json.loads((LONG_FORMS / f"{paper.number}.json").read_text(encoding="utf-8"))
 
 
-def _describe_form(long_form: dict[str, Any], is_full: bool) -> str:
+def _name_plan(paper: Paper, plan: Any) -> str:
+    """Returns "full", the name of a scale, or "quick" for any other plan."""
+    plans = {"full": paper.load().FULL} | getattr(paper.load(), "SCALES", {})
+    return next((name for name, known in plans.items() if known is plan), "quick")
+
+
+def _describe_form(long_form: dict[str, Any], name: str) -> str:
     """Says which experiment was run, and which one the manual reports."""
-    form = "This is the quick experiment, which is less conclusive; `--full` runs the full one."
-    if is_full:
-        form = "This is the full experiment."
+    quick = "This is the quick experiment, which is less conclusive; `--full` runs the full one."
+    forms = {"quick": quick, "full": "This is the full experiment."}
+    form = forms.get(name, f"This is the experiment of `--scale {name}`.")
     return f'{form} "Our full experiment" is the run reported in the manual ({long_form["data"]}).'
 
 

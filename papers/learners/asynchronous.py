@@ -16,25 +16,28 @@ from ..trials import Trials
 from . import asynchronous_trials
 from .asynchronous_trials import (
     AGAIN,
-    ARMS,
     DEFAULT_ORDER,
     DELAYS,
     LARGE,
     RINGS,
     SCHEMES,
     SLOWER,
-    SMALL,
+    SMALLER,
     VARIANTS,
     WORKERS,
     Plan,
+    list_arms,
     name_of,
 )
+from .asynchronous_trials import estimate_seconds as estimate_seconds
 from .asynchronous_trials import measure as measure
-from .workers import EPOCHS, VARIATION, Arm, Recipe
+from .workers import EPOCHS, SIZES, VARIATION, Arm, Recipe
 
 # The quick experiment tunes nothing. As in the paper's figure 3, its arms share one rate.
-SHORT = Plan(Recipe(1, 16, epoch=2560), dict.fromkeys(ARMS, 1.0), splits=2, splits_by_clocks=2)
-# The pilot's peak learning rates, in the order of `ARMS`.
+SHORT = Plan(
+    Recipe(1, 16, epoch=2560), dict.fromkeys(list_arms(), 1.0), splits=2, splits_by_clocks=2
+)
+# The pilot's peak learning rates, in the order of `list_arms`.
 _TUNED_RATES = (
     *(2.52, 2.52, 2.0, 2.0, 3.17),  # 16 workers, large batch
     *(2.52, 1.59, 1.59, 1.59),  # 16 workers, small batch
@@ -43,10 +46,14 @@ _TUNED_RATES = (
 )
 FULL = Plan(
     Recipe(2, 24, epoch=2560),  # 2,560 segments are an epoch of half of AN4's speakers
-    dict(zip(ARMS, _TUNED_RATES, strict=True)),
+    dict(zip(list_arms(), _TUNED_RATES, strict=True)),
     splits=6,
     splits_by_clocks=4,
 )
+SCALES = {
+    name: Plan(recipe, rates=None, splits=4, splits_by_clocks=4, batch=batch)
+    for name, (recipe, batch) in SIZES.items()
+}
 CAPTION = (
     "Our counterparts of the paper's figure 4, table III and table IV. Losses are those of the "
     "workers' averaged weights, as means over splits."
@@ -76,8 +83,15 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     return asynchronous_trials.tune(FULL.recipe, data, trials)
 
 
-def _runs(results: dict[str, Any], scheme: str, workers: int = 16, batch: int = LARGE) -> Any:
-    """Returns an arm's results, as lists over splits."""
+def _batches(results: dict[str, Any]) -> tuple[int, int]:
+    """Returns the small and the large batch."""
+    large = results.get("batch", LARGE)  # A pilot's results, and those of 0.12.0, have none.
+    return large // SMALLER, large
+
+
+def _runs(results: dict[str, Any], scheme: str, workers: int = 16, batch: int | None = None) -> Any:
+    """Returns an arm's results, as lists over splits; by default at the large batch."""
+    batch = batch or _batches(results)[1]
     workers = 16 if scheme == "synchronous" else workers  # whose number changes nothing
     return results["lockstep"][name_of(Arm(scheme, workers, batch))]
 
@@ -96,7 +110,8 @@ def _growth(results: dict[str, Any]) -> tuple[np.ndarray, np.ndarray]:
         return (synchronous - variants) / np.sum(synchronous)
 
     totals = np.array(_runs(results, "synchronous")["loss"])
-    return totals.sum() * (shares(LARGE) - shares(SMALL)), totals
+    small, large = _batches(results)
+    return totals.sum() * (shares(large) - shares(small)), totals
 
 
 def _rise(results: dict[str, Any], scheme: str) -> tuple[np.ndarray, np.ndarray]:
@@ -164,6 +179,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             published="1.1 times the time, at equal WER (table IV)",
         )
 
+    small, large = _batches(results)
     shuffling = "With 64 workers, the random ring beats the fixed ring."
     return [
         *map(beats_all_reduce, VARIANTS),
@@ -171,7 +187,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "a",
             "The three compare best with synchronous SGD at large batches.",
             dpsgd,
-            f"Their mean loss reduction at a batch of {LARGE}, minus that at {SMALL}",
+            f"Their mean loss reduction at a batch of {large}, minus that at {small}",
             over_splits(*_growth(results)),
             claims.gain(LEAST_GAIN),
             " points",
@@ -240,10 +256,10 @@ def gain_at_equal_time(results: dict[str, Any], ring: str) -> Estimate:
 def compare_sizes(plan: Plan) -> list[Row]:
     """Returns the paper's network, batch and steps beside ours."""
     recipe = plan.recipe
-    steps = EPOCHS * (recipe.epoch // LARGE)
+    steps = EPOCHS * (recipe.epoch // plan.batch)
     return [
         Row("Layers x cells per direction", "6 x 512", f"{recipe.layers} x {recipe.cells}"),
-        Row("Large batch: workers x segments", "16 x 512", f"16 x {LARGE // 16}"),
+        Row("Large batch: workers x segments", "16 x 512", f"16 x {plan.batch // 16}"),
         # An epoch of 2,000 hours has 30 million segments, by arXiv:2112.01433.
         Row(f"Steps of {EPOCHS} epochs at that batch", "about 60,000", f"{steps:,}"),
     ]
@@ -311,7 +327,8 @@ def describe_design(pilot_results: dict[str, Any]) -> list[str]:
 
 def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
     """Returns our counterpart of the paper's tables II and III."""
-    settings = (16, SMALL), *((workers, LARGE) for workers in WORKERS)
+    small, large = _batches(results)
+    settings = (16, small), *((workers, large) for workers in WORKERS)
     table = [["Workers x segments", *(f"{n} x {batch // n}" for n, batch in settings)]]
     for scheme in (*SCHEMES, DEFAULT_ORDER):
         cells = []

@@ -139,7 +139,8 @@ def follow_agreement(
     """Measures the agreement [seeds] at the steps of `COURSE`, without dense steps or schedule."""
     options = {"network": task.network, "num_learners": num_learners, "rate": learning_rate}
     courses = map_runs(_follow, map(jax.random.key, seeds), jax.device_put(task.train), **options)
-    return dict(zip(map(str, COURSE), np.transpose(list(courses)).tolist(), strict=True))
+    by_step = np.array(list(courses)).T
+    return {str(step): shares.tolist() for step, shares in zip(COURSE, by_step, strict=True)}
 
 
 def _follow(
@@ -153,7 +154,8 @@ def _follow(
         return _advance(network, rows, optimizer, (num_learners, ROWS), carry, own_key)[0]
 
     def go_on(carry: Any, first_and_last: Any) -> Any:
-        params, states = jax.lax.fori_loop(*first_and_last, step, carry)
+        first, last = first_and_last
+        params, states = jax.lax.fori_loop(first, last, step, carry)
         return (params, states), agreement(states[0].residual, RATES[0])
 
     params = network.init(key)

@@ -22,8 +22,9 @@ from .self_adjusting_trials import (
     Plan,
     smoothing,
 )
+from .self_adjusting_trials import estimate_seconds as estimate_seconds
 from .self_adjusting_trials import measure as measure
-from .workers import EPOCHS, Recipe
+from .workers import EPOCHS, SIZES, Recipe
 
 _GUESSED_LIMITS = {"MLP": 1.26, "CNN": 1.0, "DBLSTM": 3.17}
 _PILOT_LIMITS = _GUESSED_LIMITS | {"DBLSTM": 2.52}
@@ -31,6 +32,10 @@ _PILOT_LIMITS = _GUESSED_LIMITS | {"DBLSTM": 2.52}
 FULL = Plan(Recipe(2, 24, epoch=2560), 400, _PILOT_LIMITS, splits=16, seeds_per_split=1)
 SHORT = Plan(Recipe(1, 16, epoch=2560), 200, _PILOT_LIMITS, splits=4, seeds_per_split=1)
 PILOT = dataclasses.replace(FULL, first_rates=_GUESSED_LIMITS, splits=4, seeds_per_split=2)
+SCALES = {
+    name: dataclasses.replace(FULL, recipe=recipe, batch=batch, splits=8)
+    for name, (recipe, batch) in SIZES.items()
+}
 CAPTION = (
     "Left: DPSGD's effective learning rate divided by the nominal one (median and quartiles), as "
     "in the paper's figure 2b. Right: the share of runs that are stable up to a learning rate."
@@ -188,9 +193,10 @@ def compare_sizes(plan: Plan) -> list[Row]:
 
     def ours(network: str, steps: int) -> str:
         arm = ARMS[network]
-        return f"{arm.workers} x {arm.batch // arm.workers}, {steps:,} steps"
+        batch = plan.batch if network == "DBLSTM" else arm.batch
+        return f"{arm.workers} x {batch // arm.workers}, {steps:,} steps"
 
-    dblstm_steps = EPOCHS * (recipe.epoch // ARMS["DBLSTM"].batch)
+    dblstm_steps = EPOCHS * (recipe.epoch // plan.batch)
     # The paper counts its epochs: 320 of 50,000 images, and 20 of 4 million segments.
     return [
         Row("MLP: workers x images", "5 x 400", ours("MLP", plan.steps)),

@@ -36,6 +36,7 @@ DIAGNOSED_RATE = 1.0  # of the paper's figure 2
 EVERY = 10  # steps over which a stored effective rate is averaged
 
 _LONGEST_SEARCH = 12  # steps of `RATE_FACTOR`, up or down from the first rate
+_RATES_TRIED = 4  # by a search whose limit lies within a factor of two of its first rate
 _PILOT_SEEDS = 500  # are added to a pilot's seeds of images, so that no test has them
 
 
@@ -48,6 +49,7 @@ class Plan:
     first_rates: Mapping[str, float]  # where both methods' searches start, by network
     splits: int  # of the speakers, and seeds of the MLP's diagnoses
     seeds_per_split: int  # of the MLP and the CNN, which are cheaper
+    batch: int = ARMS["DBLSTM"].batch  # of the DBLSTM
 
 
 class _Small(NamedTuple):
@@ -66,7 +68,8 @@ def measure(
     images, images_name = tasks.images(None)
     images = images._replace(network=tasks.Convolutional(images.classes))
     contents = *aligned.speakers.contents(), *digits.contents(), *images.contents()
-    study = trials.of("dpsgd", (plan.recipe, plan.steps, plan.first_rates, is_pilot), contents)
+    sizes = plan.recipe, plan.batch, plan.steps
+    study = trials.of("dpsgd", (*sizes, plan.first_rates, is_pilot), contents)
     offset = _PILOT_SEEDS if is_pilot else 0
 
     training = Training(plan.recipe, aligned, is_pilot=is_pilot)
@@ -74,7 +77,8 @@ def measure(
     def converge(name: str, method: str, runs: Sequence[Run]) -> list[bool]:
         arm = _arm_of(name, method)
         if name == "DBLSTM":
-            return [result["converged"] for result in training.in_lockstep(arm, runs)]
+            results = training.in_lockstep(arm._replace(batch=plan.batch), runs)
+            return [result["converged"] for result in results]
         return _converge(_Small(digits if name == "MLP" else images, arm, plan.steps), runs)
 
     def search(name: str, seeds: Sequence[int]) -> list[dict[str, float]]:
@@ -101,6 +105,12 @@ def measure(
         "stable": {name: by_key(found) for name, found in searches.items()},
         "diagnoses": by_setting(METHODS, diagnoses),
     }
+
+
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of the DBLSTM's training on one device; the rest takes minutes."""
+    runs = plan.splits * len(METHODS) * _RATES_TRIED
+    return runs * workers.estimate_seconds(plan.recipe, plan.batch)
 
 
 def _arm_of(network: str, method: str) -> Arm:

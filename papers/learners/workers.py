@@ -10,6 +10,8 @@ Equally fast workers take that step in lockstep, as an optax transform. For work
 
 import dataclasses
 import functools
+import math
+import timeit
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -21,6 +23,8 @@ import optax
 from ... import average, delay_by_one, dpsgd, parallelize, replicate, speech, topology
 from ...core import asynchrony, gossip
 from ...core.asynchrony import schemes, stragglers
+from ...core.training.step import gradient_in_parts
+from .. import mapped_runs
 from ..mapped_runs import map_runs
 from ..recognizers import dblstm
 from ..recognizers.dblstm import NO_TARGET, SEGMENT, AlignedSpeech, Frames
@@ -38,6 +42,10 @@ _TOPOLOGIES = {
 }
 _FEATURES = 40  # the log-mel energies; their deltas would double the cost of a step
 _SCORED_AT_ONCE = 256  # segments; the loss after each epoch is that of one such sample
+# Segments of all workers. With 8,192 at once, 64 workers of the papers' size need 69 GB, more than
+# JAX allocates of an H100.
+_MICROBATCH = 2048
+_TIMED_ON_A_CPU = 64  # segments
 _HOPELESS = 100.0  # nats; a run with a higher held-out loss is stopped
 
 
@@ -48,6 +56,14 @@ class Recipe:
     layers: int
     cells: int  # of each direction
     epoch: int  # segments
+
+
+# The recipe and the large batch of each `--scale`. "paper" has the LSTM layers and the batch of
+# both papers, but a hundredth of the steps of arXiv:2110.11199.
+SIZES = {
+    "medium": (Recipe(3, 128, epoch=64 * 2048), 2048),
+    "paper": (Recipe(6, 512, epoch=40 * 8192), 8192),
+}
 
 
 class Arm(NamedTuple):
@@ -113,6 +129,25 @@ def has_converged(loss: float, num_classes: int) -> bool:
     return bool(loss < 2 / 3 * np.log(num_classes))
 
 
+def make_model(recipe: Recipe, num_pdfs: int) -> Any:
+    """Returns the DBLSTM of a recipe."""
+    config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.0)
+    return speech.AcousticModel(config, num_pdfs)
+
+
+def estimate_seconds(recipe: Recipe, batch: int) -> float:
+    """Estimates the duration of one run on one device, by timing a gradient."""
+    # A CPU is as fast for each segment of a small batch, which it has the memory for.
+    timed = min(batch, _MICROBATCH if mapped_runs.has_accelerator() else _TIMED_ON_A_CPU)
+    model = make_model(recipe, dblstm.NUM_PDFS)
+    frames = jnp.ones((SEGMENT, _FEATURES)), jnp.zeros(SEGMENT, int)
+    arguments = frames, jnp.arange(SEGMENT), _init(model, jax.random.key(0)), jnp.zeros(timed, int)
+    gradient = jax.jit(functools.partial(_gradient, model))
+    # The first call compiles, and is never the fastest.
+    seconds = timeit.repeat(lambda: jax.block_until_ready(gradient(*arguments)), number=1, repeat=3)
+    return min(seconds) * EPOCHS * recipe.epoch / timed
+
+
 class Training:
     """Runs on splits of the speakers. All runs of a split start from the same weights."""
 
@@ -123,9 +158,7 @@ class Training:
     @functools.cached_property  # The alignment is made only if a trial is missing.
     def model(self) -> Any:
         """The network."""
-        layers, cells = self.recipe.layers, self.recipe.cells
-        config = speech.AcousticModelConfig(layers, cells, cells, dropout=0.0)
-        return speech.AcousticModel(config, self._data.alignment.num_pdfs)
+        return make_model(self.recipe, self._data.alignment.num_pdfs)
 
     @functools.cached_property
     def _frames(self) -> tuple[jax.Array, jax.Array]:
@@ -224,7 +257,7 @@ def train_in_lockstep(run: Any, frames: Any, *, model: Any, scheme: str) -> tupl
         optimizer = make_optimizer(scheme, optax.sgd(rate), num_workers)
 
         def of_worker(weights: Any, state: Any, starts: jax.Array) -> Any:
-            gradients = _gradient(model, frames, positions, weights, starts)
+            gradients = _gradient(model, frames, positions, weights, starts, num_workers)
             updates, state = optimizer.update(gradients, state, weights)
             return optax.apply_updates(weights, updates), state
 
@@ -254,7 +287,7 @@ def _train_by_clocks(run: Any, frames: Any, *, model: Any, clocks: Clocks, steps
     weights = replicate(start, trace.num_learners)
 
     def gradient(weights: Any, starts: jax.Array, _: jax.Array) -> Any:
-        return _gradient(model, frames, positions, weights, starts)
+        return _gradient(model, frames, positions, weights, starts, trace.num_learners)
 
     state, _ = asynchrony.replay(trace, gradient, sgd, weights, jax.random.key(0), batches=starts)
     return average(state.params)
@@ -269,10 +302,18 @@ def _init(model: Any, key: jax.Array) -> Any:
     return model.init(key, jnp.zeros((1, SEGMENT, _FEATURES)), jnp.zeros((1, SEGMENT)))
 
 
-def _gradient(model: Any, frames: Any, positions: Any, weights: Any, starts: Any) -> Any:
-    segments = dblstm.take_segments(frames, positions, starts)
+def _gradient(
+    model: Any, frames: Any, positions: Any, weights: Any, starts: Any, num_workers: int = 1
+) -> Any:
+    """Returns a worker's gradient, in microbatches if all workers have many segments."""
+
+    def loss(weights: Any, starts: jax.Array, key: jax.Array) -> tuple[jax.Array, Any]:
+        segments = dblstm.take_segments(frames, positions, starts)
+        return dblstm.training_loss(model, weights, segments, key), {}
+
+    num_parts = math.gcd(len(starts), math.ceil(num_workers * len(starts) / _MICROBATCH))
     unused_key = jax.random.key(0)  # there is no dropout
-    return jax.grad(dblstm.training_loss, argnums=1)(model, weights, segments, unused_key)
+    return gradient_in_parts(loss, num_parts)(weights, starts, unused_key)[1]
 
 
 @jax.jit(static_argnums=0)

@@ -20,12 +20,12 @@ from . import speakers
 
 FRAME_SECONDS = 0.02
 SEGMENT = 21  # frames
+NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each
 NO_TARGET = -1  # of padding, and of a recording that does not fit its text
 # The bundled part of the CMU dictionary. The whole one comes with pocketsphinx, which needs a C
 # compiler and is therefore not in the extra `all`.
 _LEXICON = str(importlib.resources.files(speech) / "pretrained/english/lexicon.txt")
 
-_NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each
 _GENERATED_SPEAKERS = 20  # of the quick experiments
 _RECORDINGS_AT_ONCE = 16
 
@@ -74,7 +74,7 @@ class AlignedSpeech:
     @functools.cached_property
     def alignment(self) -> speech.FrameAlignment:
         """The tied state of each frame of all recordings."""
-        return speech.align_frames(self.speakers.corpus, num_pdfs=_NUM_PDFS, lexicon=_LEXICON)
+        return speech.align_frames(self.speakers.corpus, num_pdfs=NUM_PDFS, lexicon=_LEXICON)
 
     def frames_of(self, indices: np.ndarray) -> Frames:
         """Returns the frames of some recordings, such as a split's `train_indices`."""
@@ -93,7 +93,7 @@ class AlignedSpeech:
         ends = np.cumsum(lengths)
         positions = np.concatenate([np.arange(ends[i] - lengths[i], ends[i]) for i in indices])
         starts = _draw_starts(generator, len(positions), shape)
-        return Draws(np.pad(np.int32(positions), (0, ends[-1] - len(positions))), starts)
+        return Draws(np.pad(positions.astype(np.int32), (0, sum(lengths) - len(positions))), starts)
 
     @functools.cached_property
     def _by_index(self) -> dict[int, tuple[np.ndarray, np.ndarray]]:

@@ -23,6 +23,8 @@ def test_the_list_has_the_ten(capsys):
         (["2302.11373", "--seed", "1"], "draws nothing at random; leave out `--seed`"),
         (["2302.11373", "--pilot"], "has no pilot; leave out `--pilot`"),
         (["2110.11199", "--pilot", "--full"], "pass one of them"),
+        (["2110.11199", "--scale", "paper", "--full"], "pass one of them"),
+        (["2302.11373", "--scale", "paper"], "has no `--scale`; its largest is `--full`"),
         (["--full"], "name a paper by its number"),
         (["2110.11199", "--data", "missing.tsv"], "missing.tsv"),
         (["2203.15176", "--data", "missing.tsv"], "missing.tsv"),
@@ -52,8 +54,9 @@ def quick_rings(tmp_path, monkeypatch):
             self.recipe = recipe
 
         def in_lockstep(self, arm, runs):
-            rest = {"curve": [1] * workers.EPOCHS, "rate": 1.0, "converged": True}
-            return [score | rest for score in self.by_clocks(None, None, runs, None)]
+            rest = {"curve": [1] * workers.EPOCHS, "converged": True}
+            scores = self.by_clocks(None, None, runs, None)
+            return [x | rest | {"rate": run.rate} for x, run in zip(scores, runs, strict=True)]
 
         def by_clocks(self, clocks, batch, runs, steps):
             return [{"loss": [1 + run.split] * 2, "mean": 1 + run.split} for run in runs]
@@ -73,6 +76,22 @@ def test_the_short_form_says_what_it_is_and_takes_a_seed(quick_rings, capsys, tm
     results = json.loads((folder / "result.json").read_text(encoding="utf-8"))["results"]
     for runs in *results["lockstep"].values(), results["clocks"]["fixed ring"]["one slow"]:
         assert runs["mean"][:2] == [3001, 3002]
+
+
+@pytest.mark.release
+def test_a_scale_estimates_its_time_and_tunes_its_own_batches(
+    quick_rings, capsys, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(workers, "estimate_seconds", lambda *_: 3600)
+    assert main.main(["paper", "2110.11199", "--scale", "paper"]) == 0
+    shown = capsys.readouterr().out
+    # 15 arms at 6 rates on 3 splits, 16 arms on 4 splits, and 6 simulations on 4.
+    assert shown.index("about 358.0 hours") < shown.index("`--scale paper`")
+    folder = tmp_path / "runs/papers/2110.11199-paper"
+    results = json.loads((folder / "result.json").read_text(encoding="utf-8"))["results"]
+    # No rate does better than the next lower one, so the tuning ends at the lowest.
+    assert results["rates"]["delay-by-one, 64 workers, batch 8192"] == 0.4
+    assert "a batch of 8192, minus that at 2048" in (folder / "report.html").read_text("utf-8")
 
 
 def test_a_file_is_no_folder_for_the_pages(tmp_path, capsys):

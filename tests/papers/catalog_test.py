@@ -86,7 +86,7 @@ def rings(s):
     large = {"fixed ring": 1 - 0.2 * s, "random ring": 1 - 0.4 * s, "delay-by-one": 1 - 0.6 * s}
     lockstep = {
         ring_trials.name_of(x): runs(large.get(x.scheme, 1) if x.batch == ring_trials.LARGE else 1)
-        for x in ring_trials.ARMS
+        for x in ring_trials.list_arms()
     }
     slowed = dict.fromkeys(ring_trials.RINGS, 1.2 - 0.2 * s) | {"delay-by-one": 9}
     return {

@@ -63,7 +63,7 @@ def test_stored_results_name_their_command_and_code(paper):
 
 
 def test_the_terminal_gets_one_screen(paper, results):
-    lines = report.for_terminal(paper, results, is_full=True).splitlines()
+    lines = report.for_terminal(paper, paper.load().FULL, results).splitlines()
     assert lines[0].split()[:2] == ["The", "paper"]
     assert len(lines) <= 22
     assert max(map(len, lines)) <= 100
