@@ -4,6 +4,7 @@ import json
 import shutil
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from gossamer import speech
@@ -64,9 +65,13 @@ def test_a_run_prepares_the_same_data_again(run, expected):
 
 @pytest.mark.filterwarnings("ignore::UserWarning")  # untrained models reach the limit on labels
 @pytest.mark.parametrize("run", TRANSDUCERS)
-def test_a_transducer_gives_the_same_score(run, expected):
-    # A sum over a hundred labels, on another processor.
-    assert speech_corpora.score(run) == pytest.approx(expected["scores"][run], rel=1e-4)
+def test_a_transducer_gives_the_same_score(run):
+    # As 0.12.0 scores this noise. The archive's scores are of pure tones, whose constant features
+    # are normalized to rounding noise, and so differ by 0.1% between two kernels of BLAS.
+    released = {"calls": -295.32825, "meeting": -293.38277, "llamadas": -289.12781}
+    noise = np.float32(np.random.RandomState(0).normal(0, 0.1, 8000))
+    best = speech.load(f"runs/{run}", beam=2, vad=False).transcribe(noise, 8000, nbest=1)
+    assert best.alternatives[0].score == pytest.approx(released[run], rel=1e-6)
 
 
 @pytest.mark.parametrize("model", MODELS)
