@@ -116,7 +116,7 @@ class Trials:
             self.folder.mkdir(parents=True, exist_ok=True)  # or fails now, and not after the work
             with Amount(sum(map(len, missing)), doing, lines=_LINES) as amount:
                 for cases in filter(None, missing):
-                    _measure(measure_group, cases, list(map(path_of, cases)))
+                    measure_into(measure_group, cases, list(map(path_of, cases)))
                     amount.advance(len(cases))
         # New results are read from their files too, so that a resumed run finds the same values.
         return [self._use(path_of(case)) for group in groups for case in group]
@@ -161,7 +161,7 @@ def by_setting(names: Collection[Any], results: Sequence[Mapping[str, Any]]) -> 
     return {name: by_key(group) for name, group in zip(names, groups, strict=True)}
 
 
-def _measure(
+def measure_into(
     measure_group: Callable[[list[Any]], Iterable[Any]], cases: list[Any], paths: list[Path]
 ) -> None:
     """Makes trials, and writes their files; they share the CPU time equally."""
