@@ -60,7 +60,6 @@ from ...jax_tools.jaxprs import (
 )
 from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import depthwise
-from ..native.packed_codes import PackedCodes
 from ..quantizer import Params
 from . import (
     all_gathers,
@@ -759,19 +758,6 @@ class Reader:
         reader = dataclasses.replace(self, notes=notes)
         return reader.arrays_of(closed, arguments), reader.notes
 
-    def _for_scan_body(self, constants: Sequence[Any]) -> "Reader":
-        """Returns the reader for a scan's body, with loop-invariant weights unpacked beforehand.
-
-        In training, this avoids unpacking the same weight in every iteration.
-        """
-        stored = dict(self.stored)
-        for name in sorted({x.name for x in list_views(constants) if x.floats is None}):
-            stored[name] = _with_unpacked_copy(stored[name])
-        # The float originals, from which single layers may be quantized, become constants of the
-        # loop.
-        float_weights = layer_slices.as_loop_constants(self.float_weights)
-        return dataclasses.replace(self, stored=stored, float_weights=float_weights)
-
     def _with_layers(self, layers: FloatWeights) -> "Reader":
         """Returns a reader in which freshly quantized layer slices replace their full weights."""
         stored = {**self.stored, **{name: layer.quantize() for name, layer in layers.items()}}
@@ -801,7 +787,9 @@ class Reader:
         # To save memory in training, each step may quantize its own layer, sliced from the float
         # weights `stacks`. Its views then index that layer alone: `views_of_layer`, by position.
         stacks, views_of_layer = layer_slices.for_scan(self.float_weights, scanned, invariants)
-        body_reader = self._for_scan_body(invariants)
+        # The float originals, from which single layers may be quantized, are constants of the loop.
+        float_weights = layer_slices.as_loop_constants(self.float_weights)
+        body_reader = dataclasses.replace(self, float_weights=float_weights)
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
             """Runs the body for one iteration; returns the next (state, notes) and the outputs."""
@@ -1063,25 +1051,6 @@ def _evaluate_forward_rule(
     outputs = reader.evaluate(closed, arguments)
     # The caller has ruled out weights as results, so any weight here is a residual.
     return [*map(reader._as_array_for_backward_pass, outputs)]
-
-
-def _with_unpacked_copy(weight: Stored) -> Stored:
-    """Adds an unpacked int8 copy to a packed weight in training, so that a loop unpacks it once.
-
-    A deployed weight is returned unchanged, to keep it small.
-    """
-    packed = weight.codes.codes
-    is_training = weight.numbers is not None
-    # Not `isinstance`: the subclass of `PackedCodes` has a copy already.
-    if not is_training or type(packed) is not PackedCodes:
-        return weight
-    # Under explicit sharding, the copy is sharded like `numbers`. No view is needed for it.
-    like = jax.typeof(weight.numbers)
-    unpacked = sharding.like_result(
-        lambda _view, codes: codes.unpack(), like, View.whole(like.shape), packed
-    )
-    codes: Any = packed.with_copy(unpacked)
-    return dataclasses.replace(weight, codes=weight.codes.replace(codes))
 
 
 @lasting_jvp

@@ -240,7 +240,8 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
         matrices: ``[..., in, out]``, the float weight from which `stored` was quantized.
     """
     codes = stored.codes
-    numbers = dequantize(codes.replace(_times_steps(codes.codes, steps)))
+    unpacked = _times_steps(codes.codes, steps)
+    numbers = dequantize(codes.replace(unpacked))
     if stored.smoothing is not None:
         # Undo the rotation and the smoothing, block by block. The numbers only multiply gradients,
         # so the default precision, which uses tensor cores, is enough.
@@ -251,7 +252,8 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
     # Four bits hold -8 to 7. Codes with steps always fit: their `max_abs_code` includes the step.
     fits_four_bits = codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8)
     storage_bits = 4 if fits_four_bits else 8
-    packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, storage_bits, steps)))
+    both = PackedCodes.of(codes.codes, storage_bits, steps).for_training(unpacked)
+    packed = codes.replace(cast(jax.Array, both))
     return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))
 
 

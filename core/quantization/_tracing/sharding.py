@@ -26,7 +26,7 @@ import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ...jax_tools import varying
-from ..native.packed_codes import PackedCodes
+from ..native.packed_codes import PackedCodes, PackedWithCopy
 from .layouts import Layout
 from .stored import Stored, StoredWithFloats, input_clips
 from .views import View
@@ -56,6 +56,8 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
         return NamedSharding(sharding.mesh, PartitionSpec(*(names or None for names in spec)))
 
     def node_shardings(node: Any) -> Any:
+        if isinstance(node, PackedWithCopy):
+            return node_shardings(node.without_copy()).with_copy(node_shardings(node.unpacked))
         if isinstance(node, PackedCodes):
             # Packed arrays have their blocks of outputs before their inputs.
             return jax.tree.map(lambda x: sharding_for(x, *stack, outputs, inputs), node)

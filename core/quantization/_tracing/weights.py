@@ -34,7 +34,7 @@ from jax.core import Tracer
 from ...guards import user_warnings
 from ...jax_tools.jaxprs import mark_matrices
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
-from ..native.packed_codes import PackedCodes
+from ..native.packed_codes import PackedCodes, PackedWithCopy
 from ..native.smoothing import SwitchedSmoothing
 from ..policy import deploy
 from ..quantizer import Params, Quantizer, widen_float16
@@ -145,6 +145,8 @@ def _round_weight(
     codes = show_non_finite(quantizer.codes(clips, matrices), matrices)
     packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
     if isinstance(packed.codes, PackedCodes):
+        both: Any = packed.codes.for_training(codes.codes)
+        packed = packed.replace(both)
         # Packed values carry no gradients, so a dequantized copy does.
         return Stored(packed, parameter.shape, parameter.dtype, layout, numbers=dequantize(codes))
     # Values that are not or cannot be packed stay floats, and carry their own gradients.
@@ -161,6 +163,9 @@ def for_inference(stored: Stored, name: str) -> Stored:
         )
     # A weight with `numbers` is packed already; any other still has float-typed values to cast.
     codes = stored.codes if stored.numbers is not None else deploy(stored.codes)
+    if isinstance(codes.codes, PackedWithCopy):
+        packed: Any = codes.codes.without_copy()
+        codes = codes.replace(packed)
     return _fix_rotation(dataclasses.replace(stored, codes=codes, numbers=None))
 
 

@@ -24,6 +24,7 @@ import numpy as np
 from jax.tree_util import Partial
 from jax.typing import DTypeLike
 
+from ...jax_tools.accelerators import unfused
 from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
 from ...kernels.integers import exact_sums
@@ -101,6 +102,12 @@ class PackedCodes:
     def with_copy(self, unpacked: jax.Array) -> "PackedWithCopy":
         """The same codes, together with the result of `unpack`."""
         return PackedWithCopy(self.lines, self.shape, self.bits, self.steps, unpacked=unpacked)
+
+    def for_training(self, values: jax.Array) -> "PackedWithCopy":
+        """Keeps the `values` that were just packed, times their steps, so that none is unpacked."""
+        # A GPU's int8 matmul needs the inputs of an output side by side. Behind the barrier, the
+        # copy is written so, and the matmul does not transpose each tile that it reads.
+        return self.with_copy(unfused(values.astype(jnp.int8)))
 
     def unpack_steps(self) -> jax.Array | None:
         """The steps ``[..., in / 32, out]``, as `of` takes them."""
@@ -294,13 +301,17 @@ class PackedCodes:
 @jax.tree_util.register_dataclass
 @dataclass(frozen=True)
 class PackedWithCopy(PackedCodes):
-    """Packed codes for a loop, which were also unpacked before it.
+    """Packed codes in training, with the codes from which they were packed.
 
     Kernels read the packed ones, and XLA the others. The compiler drops those that nothing reads.
     """
 
     unpacked: jax.Array = field(kw_only=True)
     """``[..., in, out]`` int8."""
+
+    def without_copy(self) -> PackedCodes:
+        """The packed codes alone."""
+        return PackedCodes(self.lines, self.shape, self.bits, self.steps)
 
     def take_blocks(self, blocks: slice, columns: slice) -> PackedCodes:
         """See `PackedCodes.take_blocks`."""

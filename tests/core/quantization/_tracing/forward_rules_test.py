@@ -190,12 +190,12 @@ def test_an_lstm_with_dropconnect_runs_forward_once():
 @pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("rows", [4, 128])  # `few_rows` takes the first
 @pytest.mark.parametrize("activation_bits", [4, 8, 32])
-def test_training_unpacks_no_weight_inside_a_loop(activation_bits, rows):
+def test_training_unpacks_no_weight(activation_bits, rows):
     network = gossamer.quantize(recur, activation_bits=activation_bits)
     export = jax.export.export(jax.jit(differentiate(network)), platforms=["cuda"])
     x = np.zeros((rows, 32), np.float32)
     text = export(WEIGHT, x).mlir_module()
-    assert text.count("stablehlo.shift_right_logical") == 1  # each unpacking shifts once
+    assert "stablehlo.shift_right_logical" not in text  # as each unpacking has
     assert not [
         inner
         for loop in walk(jax.make_jaxpr(network)(WEIGHT, x))

@@ -146,7 +146,9 @@ def test_the_branch_of_a_gpu_keeps_a_training_loops_results(training_loop, monke
     choose = jax.lax.platform_dependent
 
     def as_gpu(*arguments, **branches):
-        return branches["cuda"]() if "cuda" in branches else choose(*arguments, **branches)
+        if "cuda" in branches:
+            return branches["cuda"](*arguments)
+        return choose(*arguments, **branches)
 
     monkeypatch.setattr(jax.lax, "platform_dependent", as_gpu)
     monkeypatch.setattr(calls, "register", lambda: False)
