@@ -29,6 +29,7 @@ element (jax 0.10.2), and ``numpy.savez`` loses the dtype.
 import functools
 import math
 import operator
+from collections.abc import Callable
 from typing import Any
 
 import jax
@@ -198,6 +199,17 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
     return jax.lax.platform_dependent(x, w, cpu=in_float32, default=on_tensor_cores)
 
 
+def skip_nan_search(multiply: Callable[[jax.Array], jax.Array], codes: jax.Array) -> jax.Array:
+    """Calls ``multiply(codes)`` for float codes of 8 bits, whose scales are maxima of magnitudes.
+
+    An accelerator's maximum keeps NaN, so there the scales show it, and the codes go as int8. That
+    saves the pass in which `exact_sums` looks for NaN among them. A CPU's maximum may skip NaN.
+    """
+    return jax.lax.platform_dependent(
+        codes, cpu=multiply, default=lambda codes: multiply(codes.astype(jnp.int8))
+    )
+
+
 def _matmul_in_exact_slices(
     x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
 ) -> jax.Array:
@@ -215,6 +227,8 @@ def _matmul_in_exact_slices(
         parts.append(_matmul(x[..., terms], w[..., terms, :], np.dtype(dtype)))
     total = functools.reduce(jnp.add, parts)
     if dtype == jnp.int8:
+        if jnp.issubdtype(x.dtype, jnp.integer):
+            return total
         nan_or_zero = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)  # per row of `x`
         missing_axes = (1,) * (total.ndim - nan_or_zero.ndim)
         return total + nan_or_zero.reshape(missing_axes + nan_or_zero.shape)

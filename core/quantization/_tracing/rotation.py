@@ -210,8 +210,12 @@ def round_rotated(
     rotated = to_code_basis(values, smoothing, rotation)
     codes, steps, scale = quantizer.split_weight(rotated)
     unpacked = Quantized(codes, scale, quantizer.bits, quantizer.max_abs_code)
-    # The matmul has spread a NaN over its block, so one row of each block shows it.
-    unpacked = show_non_finite(unpacked, rotated[..., ::rotation, :])
+    unpacked = jax.lax.platform_dependent(
+        # The matmul has spread a NaN over its block, so one row of each block shows it.
+        cpu=functools.partial(show_non_finite, unpacked, rotated[..., ::rotation, :]),
+        # An accelerator's maximum keeps NaN, so the scale itself shows it.
+        default=functools.partial(show_non_finite, unpacked, scale),
+    )
     stored = Stored(
         unpacked,
         parameter.shape,

@@ -41,7 +41,7 @@ from jax.tree_util import Partial
 
 from ...jax_tools.jaxprs import WEIGHT_BASIS
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ...kernels import library
+from ...kernels import integers, library
 from ..formats._runtime_format import RuntimeFormat
 from ..formats._stepped import Stepped
 from ..granularity import CHANNEL
@@ -712,7 +712,10 @@ def _deployed(
             rotated = jax.lax.platform_dependent(cpu=as_kernel, default=by_matmul)
         else:
             rotated = by_matmul()
-        return unmarked_matmul(round_rows(quantizer, {}, rotated), weight.replace(unpacked))
+        rows, weight = round_rows(quantizer, {}, rotated), weight.replace(unpacked)
+        return integers.skip_nan_search(
+            lambda codes: unmarked_matmul(rows.replace(codes), weight), rows.codes
+        )
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
     branches = {}

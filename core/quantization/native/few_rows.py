@@ -23,7 +23,7 @@ from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
 from ...jax_tools.jaxprs import is_for_export
-from ...kernels.integers import exact_sums
+from ...kernels.integers import exact_sums, skip_nan_search
 from ...kernels.library import MAX_INPUTS
 from .operands import Format, Operands, Product, Rounding, Source
 from .packed_codes import GROUP, PackedCodes, PackedWithCopy
@@ -88,8 +88,8 @@ def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
     if (floats := _find_floats(operands)) is not None:
         return multiply_codes_by_floats(codes, row_scales, floats)
     weights = _take_matrices(operands, format).unpack_for_product(codes)
-    sums = exact_sums(codes, weights, max_abs_x=127, max_abs_w=128)
-    return sums * (row_scales * operands.scale)
+    multiply = functools.partial(exact_sums, w=weights, max_abs_x=127, max_abs_w=128)
+    return skip_nan_search(multiply, codes) * (row_scales * operands.scale)
 
 
 def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:

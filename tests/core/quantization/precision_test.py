@@ -111,3 +111,20 @@ def test_an_accelerator_computes_what_a_cpu_does(case, monkeypatch):
         # bfloat16 rounds operands and results by 2^-9 each; four bits would show as 0.1.
         assert error < 0.01 * np.linalg.norm(np.float32(expected))
     assert taken >= {"multiply_in_dtype", "on_tensor_cores"}
+
+
+@pytest.mark.parametrize("activation_bits", [4, 8])
+def test_an_accelerators_scales_alone_show_an_overflow(activation_bits, monkeypatch):
+    network = quantize(multiply, activation_bits=activation_bits)
+    weight, x = np.array(draw(64, 64)), np.array(draw(128, 64, seed=1))
+    exported = jax.export.export(jax.jit(network), platforms=["cuda"])({"kernel": weight}, x)
+    row_sum = r"stablehlo.add across .*128x64xf32>"
+    assert not re.search(row_sum, exported.mlir_module())
+
+    # Infinity, since the CPU that stands in here may skip NaN in a maximum.
+    weight[3, 5] = x[7, 2] = np.inf
+    monkeypatch.setattr(jax.lax, "platform_dependent", lambda *xs, default, **_: default(*xs))
+    with jax.default_matmul_precision("float32"):  # keeps these traces apart from the cached ones
+        y = jax.jit(lambda *arguments: network(*arguments))({"kernel": weight}, x)
+    rows, columns = np.indices(y.shape)
+    np.testing.assert_array_equal(np.isnan(y), (rows == 7) | (columns == 5))
