@@ -671,12 +671,11 @@ def smooth_and_rotate(
 
 
 def round_inputs(
-    x: jax.Array, smoothing: Smoothing | None, rotation: int
+    x: jax.Array, smoothing: Smoothing | None, rotation: int, dtype: Any = None
 ) -> tuple[jax.Array, jax.Array]:
-    """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
-    rotated = smooth_and_rotate(x, smoothing, rotation)
-    quantized = round_rows(BY_ROW, {}, rotated.reshape(-1, x.shape[-1]))
-    return quantized.codes.reshape(x.shape), quantized.scale.reshape(*x.shape[:-1], 1)
+    """Smooths, rotates and quantizes inputs ``[rows, in]`` to 8 bits, with per-row scales."""
+    quantized = round_rows(BY_ROW, {}, smooth_and_rotate(x, smoothing, rotation, dtype))
+    return quantized.codes, quantized.scale
 
 
 def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
@@ -720,9 +719,10 @@ def _deployed(
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
     branches = {}
     if quantizer == BY_ROW:
-        source = matrix.source
-        # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
-        branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
+        # Kernels for GPUs and TPUs, by platform.
+        branches = few_rows.branches(
+            x, codes, scale, smoothing, rotation, round_inputs, matrix.source, dtype
+        )
     stepped_bits = count_stepped_bits(quantizer)
     fallback = Partial(matmul_in_xla, weight, smoothing)
     # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself.
