@@ -27,6 +27,7 @@ PolicyName = Literal[
     "int4_paper", "int4_max", "int4_weights", "int8", "int3", "int2", LayerwisePolicyName
 ]
 Ramp = Literal["constant", "linear", "exponential", "inverse_sigmoid"]  # `label_noise`
+TELEPHONE_RATE = 8000  # Hz; any higher rate is wideband
 
 
 @dataclass(frozen=True)
@@ -62,6 +63,9 @@ class DataConfig:
     """Number of consecutive frames that are joined into one."""
     skip: tyro.conf.Suppress[int | None] = None
     """Frames from one stack to the next; by default `stack`."""
+    rounds_samples: tyro.conf.Suppress[bool] = True
+    """Whether wideband features are those of 16-bit samples; see `features.definition`. A run keeps
+    the setting that it started with."""
     speed: tuple[float, float] = (0.85, 1.15)
     """Range of speed perturbation factors. (1, 1) disables speed perturbation."""
     tempo: tuple[float, float] = (1.0, 1.0)

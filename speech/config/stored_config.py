@@ -11,6 +11,7 @@ the other keys.
 from typing import Any
 
 from ...core.files.table_rules import TableRules
+from .run import TELEPHONE_RATE
 
 
 def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
@@ -37,6 +38,9 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     # Releases up to 0.6.0 did not always read concatenated and MP3 files to their end.
     if data.get("whole_recordings") is None:
         data["whole_recordings"] = False
+    # Releases up to 0.12.0 computed wideband features of unrounded samples.
+    if "buckets" in data and data.get("sample_rate", 0) > TELEPHONE_RATE:
+        data.setdefault("rounds_samples", False)
     # Releases up to 0.11.0 ordered a hybrid's batches differently, and kept no quantization scales.
     is_hybrid = "pdfs" in stored  # the number of tied HMM states
     if is_hybrid:

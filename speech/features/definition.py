@@ -2,6 +2,10 @@
 
 It needs no JAX, so that the runtimes without JAX start quickly. `mel` computes the features in JAX,
 and `runtime.transcriber.numpy_front_end` the same ones in NumPy.
+
+Wideband features are those of samples that are rounded to 16 bits, as a corpus stores them. In a
+recording that was resampled from a lower rate, that rounding is all that the upper filters see, and
+normalization makes it as loud as speech. Unrounded samples would give features unlike training's.
 """
 
 import dataclasses
@@ -9,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from ...core.guards import limits
-from ..config.run import DataConfig
+from ..config.run import TELEPHONE_RATE, DataConfig
 from .filter_bank import HOP_SECONDS, STACK
 
 if TYPE_CHECKING:
@@ -102,8 +106,9 @@ class Features:
                 "only `gossamer train` normalizes by side. In a script, pass "
                 '`dataclasses.replace(features, normalization="recording")` to `open_data`.'
             )
+        is_wideband = self.sample_rate > TELEPHONE_RATE
         energies, paddings = mel.log_mel(
-            batch["waveform"],
+            mel.round_samples(batch["waveform"]) if is_wideband else batch["waveform"],
             self.sample_rate,
             waveform_paddings=batch.get("waveform_paddings"),
             num_filters=self.num_filters,
@@ -127,6 +132,11 @@ FIELDS = tuple(field.name for field in dataclasses.fields(Features))  # `DataCon
 def read_features(data: DataConfig) -> Features:
     """Returns the features that the data options of a run or of a model's file state."""
     return Features(**{name: getattr(data, name) for name in FIELDS})
+
+
+def rounds_samples(data: DataConfig) -> bool:
+    """Whether the features of a run or of a model's file are those of 16-bit samples."""
+    return data.rounds_samples and data.sample_rate > TELEPHONE_RATE
 
 
 def store_features(data: DataConfig, features: Features) -> DataConfig:

@@ -8,7 +8,7 @@ import jax.numpy as jnp
 
 from ..config.run import DataConfig
 from . import mel, whisper_mel
-from .definition import read_features
+from .definition import read_features, rounds_samples
 
 
 class FrontEnd(NamedTuple):
@@ -25,6 +25,8 @@ class FrontEnd(NamedTuple):
 def _kaldi_mel(
     data: DataConfig, waveform: jax.Array, paddings: jax.Array
 ) -> tuple[jax.Array, jax.Array]:
+    if rounds_samples(data):
+        waveform = mel.round_samples(waveform)
     return mel.log_mel(
         waveform, data.sample_rate, waveform_paddings=paddings, num_filters=data.num_filters
     )

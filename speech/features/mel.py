@@ -321,6 +321,12 @@ def stack_frames(
     return _zero_padded_frames(jnp.concatenate(parts, axis=-1), stacked_paddings), stacked_paddings
 
 
+def round_samples(waveform: jax.Array) -> jax.Array:
+    """Rounds samples to 16 bits, as floats in [-1, 1]; gradients pass straight through."""
+    samples = _scale_samples(waveform)
+    return (samples + jax.lax.stop_gradient(jnp.round(samples) - samples)) / FULL_SCALE
+
+
 def _scale_samples(waveform: jax.Array) -> jax.Array:
     """Returns the samples on Kaldi's scale of 16-bit integers, in float32 or better."""
     if jnp.issubdtype(waveform.dtype, jnp.floating):

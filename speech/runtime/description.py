@@ -10,7 +10,7 @@ import numpy as np
 
 from ..config.run import DataConfig, SpeechConfig
 from ..features import filter_bank
-from ..features.definition import read_features
+from ..features.definition import read_features, rounds_samples
 from ..text import Vocabulary
 from .transcriber.numpy_front_end import FrontEnd
 
@@ -57,6 +57,7 @@ def front_end(data: DataConfig) -> FrontEnd:
         stack=data.stack,
         skip=read_features(data).stride,
         scale=filter_bank.FULL_SCALE,  # from [-1, 1] to the range of 16-bit samples
+        rounds_samples=rounds_samples(data),
         energy_floor=float(filter_bank.ENERGY_FLOOR),
         variance_floor=filter_bank.VARIANCE_FLOOR,
         # A stream is normalized by the moments of its frames so far, starting from this prior.

@@ -130,6 +130,7 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
         split_by=data.split_by or begun.split_by or SPLIT_BY,
         table_rules=begun.table_rules,
         whole_recordings=begun.whole_recordings,
+        rounds_samples=begun.rounds_samples,
     )
 
 

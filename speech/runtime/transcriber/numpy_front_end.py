@@ -46,6 +46,7 @@ class FrontEnd(NamedTuple):
     stack: int  # frames joined into one
     skip: int  # frames from one stack to the next
     scale: float  # of samples
+    rounds_samples: bool  # to integers, after scaling
     energy_floor: float
     variance_floor: float
     is_running: bool  # normalized by running moments
@@ -79,7 +80,8 @@ class FrontEnd(NamedTuple):
     def load(cls, path: str | os.PathLike) -> "FrontEnd":
         """Loads a file written by `save`."""
         with np.load(path, allow_pickle=False) as file:
-            stored = {"skip": file["stack"], **file}  # Exports up to release 0.12.0 lack `skip`.
+            # Exports up to release 0.12.0 lack these two.
+            stored = {"skip": file["stack"], "rounds_samples": np.asarray(False), **file}
         fields: dict[str, Any] = {name: stored[name] for name in cls._fields}
         return cls(**{name: x if x.ndim else x.item() for name, x in fields.items()})
 
@@ -177,6 +179,8 @@ class FeatureStream:
         num_consumed = num_frames * front_end.hop
         windows = windows[: num_consumed : front_end.hop]  # one every `hop` samples
         windows = np.float32(front_end.scale) * windows  # to the range of int16, as in Kaldi
+        if front_end.rounds_samples:
+            windows = np.rint(windows)
         self._samples = self._samples[num_consumed:]
         # The Fourier transform is a matmul, with real and imaginary parts side by side.
         real, imaginary = np.split(windows @ front_end.analysis, 2, axis=1)

@@ -25,5 +25,10 @@ def test_missing_and_null_settings_are_the_earliest(unsaid):
     assert stored["data"] == {"buckets": [], **unsaid}
 
 
+def test_a_wideband_model_of_0_12_keeps_its_unrounded_samples():
+    stored = {"data": {"buckets": [], "sample_rate": 16000}}
+    assert upgrade_config(stored)["data"]["rounds_samples"] is False
+
+
 def test_a_fine_tuning_gets_no_field_that_it_lacks():
     assert "split_by" not in upgrade_config({"data": {"windows": []}})["data"]

@@ -190,6 +190,25 @@ def test_a_users_module_gets_the_features_of_its_training(features, manifest, tm
         np.testing.assert_allclose(SEEN[-1], compute_independently(features), atol=TOLERANCE)
 
 
+@pytest.mark.slow
+def test_a_telephone_recording_gets_the_wideband_features_of_its_training(manifest, tmp_path):
+    corpus = speech.open_data(manifest, features=PLAIN)
+    module, variables = make_spy(corpus, PLAIN.size)
+    speech.save(tmp_path / "mine", module, variables, corpus)
+    loaded = speech.load(tmp_path / "mine", module=module, vad=False)
+    extract = jax.jit(PLAIN.extract)
+    trained_on, _ = extract({"waveform": corpus.dev[0].waveform})
+    SEEN.clear()
+    loaded.transcribe(PROMPTS / "digits/1.flac")
+    loaded.transcribe_all([PROMPTS / "digits/1.flac"] * 2)
+    jax.effects_barrier()
+    resampled, _ = extract({"waveform": speech.audio.read(PROMPTS / "digits/1.flac", 16000)})
+    batched = SEEN[-1][: len(trained_on)]
+    for found in SEEN[0], batched, resampled:
+        # Unrounded samples give errors above 1. In the empty band, those of float32 reach 0.01.
+        np.testing.assert_allclose(found, trained_on, atol=0.05)
+
+
 def test_no_file_is_written_with_unstated_features_or_those_of_another_size(manifest, tmp_path):
     unstated = speech.open_data(manifest, sample_rate=16000)
     spy = make_spy(unstated, 240)
