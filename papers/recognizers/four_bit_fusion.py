@@ -39,7 +39,8 @@ class Plan:
 SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, (20,)), runs=4, sample_size=12)
 FULL = Plan(
     minutes=110,
-    steps=Steps(300, 600, 1200, 200, retraining=(120, 240, 480, 960, 1920)),
+    # The RNN-T gets about 20 epochs in float, as that of arXiv:2108.12074 does.
+    steps=Steps(300, 4800, 1200, 200, retraining=(240, 480, 960, 1920)),
     runs=4,
     sample_size=16,
     beams=(1, 4, 16),
@@ -47,7 +48,7 @@ FULL = Plan(
 CAPTION = (
     "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
     "our small networks, without the frozen encoder. These results are of an earlier design than "
-    "the sizes below: it had one encoder layer, in 4 bits, and retrained for 120 steps."
+    "the sizes below: it had one encoder layer, 900 steps in float, and 120 in 4 bits."
 )
 
 # We have not read which quantizers the paper has. Only a policy that quantizes nearly every weight
