@@ -671,11 +671,12 @@ def smooth_and_rotate(
 
 
 def round_inputs(
-    x: jax.Array, smoothing: Smoothing | None, rotation: int, dtype: Any = None
+    x: jax.Array, smoothing: Smoothing | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
-    """Smooths, rotates and quantizes inputs ``[rows, in]`` to 8 bits, with per-row scales."""
-    quantized = round_rows(BY_ROW, {}, smooth_and_rotate(x, smoothing, rotation, dtype))
-    return quantized.codes, quantized.scale
+    """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
+    rotated = smooth_and_rotate(x, smoothing, rotation)
+    quantized = round_rows(BY_ROW, {}, rotated.reshape(-1, x.shape[-1]))
+    return quantized.codes.reshape(x.shape), quantized.scale.reshape(*x.shape[:-1], 1)
 
 
 def _unpacked(dtype: Any, x: Tensor, matrix: _Matrix) -> jax.Array:
@@ -719,10 +720,9 @@ def _deployed(
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
     branches = {}
     if quantizer == BY_ROW:
-        # Kernels for GPUs and TPUs, by platform.
-        branches = few_rows.branches(
-            x, codes, scale, smoothing, rotation, round_inputs, matrix.source, dtype
-        )
+        source = matrix.source
+        # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
+        branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
     stepped_bits = count_stepped_bits(quantizer)
     fallback = Partial(matmul_in_xla, weight, smoothing)
     # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself.

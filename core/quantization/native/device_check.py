@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import jax
-import jax.numpy as jnp
 import numpy as np
 import scipy.linalg
 
@@ -73,11 +72,6 @@ def make_up_operands(shapes: Operands, format: Format) -> Operands:
     rotated = random.integers(-126, 127, shape) + random.choice([-0.25, 0.25], shape)
     # One element of each row is 127, which makes the row's scale a power of two.
     np.put_along_axis(rotated, random.integers(shape[-1], size=(matrices, rows, 1)), 127, -1)
-    if shapes.x.dtype == jnp.bfloat16:
-        # Its 8 bits hold the inputs exactly if each block rotates to a single whole number.
-        blocks = rotated.reshape(-1, format.rotation)
-        is_largest = np.arange(format.rotation) == np.abs(blocks).argmax(-1, keepdims=True)
-        rotated = np.where(is_largest, blocks.round(), 0).reshape(shape)
     rotated *= powers_of_two(matrices, rows, 1)
     inverse = scipy.linalg.hadamard(format.rotation) / format.rotation
     x = (rotated.reshape(-1, format.rotation) @ inverse).reshape(shape)
@@ -96,5 +90,5 @@ def make_up_operands(shapes: Operands, format: Format) -> Operands:
         steps = random.integers(-15, 16, (stack, *shapes.steps.shape[1:]), np.int8)
     lines = random.integers(0, 256, (stack, *shapes.lines.shape[1:]), np.uint8)
     scale = random.uniform(0.5, 2, shapes.scale.shape).astype(np.float32)
-    arrays: list[Any] = [x.astype(shapes.x.dtype), lines, steps, scale, smoothing, picks]
+    arrays: list[Any] = [x.astype(np.float32), lines, steps, scale, smoothing, picks]
     return Operands(*arrays)

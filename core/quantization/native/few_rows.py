@@ -5,10 +5,10 @@ unpacked. The choice between kernel and XLA is a primitive, so it is made only w
 compiled for such a device. Then the rows that `vmap` has added and the number of devices are
 known, and programs for a CPU neither import Pallas nor trace a kernel.
 
-With more rows, and in training, which has the matrix unpacked, a GPU's kernel only rounds the rows,
-and XLA multiplies them. XLA itself would write the rotated rows in float32, and read them twice.
-That also serves the devices of a `jax.shard_map`. After DropConnect, the unpacked matrix holds
-floats, which replace the packed one and its scales.
+In a loop of training, as over the frames of an LSTM, the matrix has been unpacked beforehand, and a
+product takes as long as its launches. There a GPU's kernel only rounds the rows, and XLA multiplies
+them. That serves more rows, and also the devices of a `jax.shard_map`. After DropConnect, the
+unpacked matrix holds floats, which replace the packed one and its scales.
 """
 
 import functools
@@ -22,10 +22,9 @@ import jax.numpy as jnp
 from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
-from ...jax_tools import varying
 from ...jax_tools.jaxprs import is_for_export
 from ...kernels.integers import exact_sums, skip_nan_search
-from ...kernels.library import LINE, MAX_INPUTS, WIDE
+from ...kernels.library import MAX_INPUTS
 from .operands import Format, Operands, Product, Rounding, Source
 from .packed_codes import GROUP, PackedCodes, PackedWithCopy
 from .smoothing import Smoothing
@@ -34,7 +33,8 @@ MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weigh
 # Calls of the kernel among which rows are divided. Each reads 4.25 bits of a weight, so three still
 # read less than bfloat16 has. TPUs were not counted.
 _MAX_PASSES = {"cuda": 3, "tpu": 1}
-_MAX_CHECKED_ROWS = 128  # of the rounding kernel, which runs one and the same program for each
+# With more, the rows of a loop are 4 MB at a width of 1,024, and bytes count rather than launches.
+_MAX_ROWS_IN_LOOP = 1024
 _MAX_SUMMED_ROWS = 2  # with more, jax 0.10.2 writes the matrix unpacked for `multiply_by_sums` too
 _ROTATIONS = (1, 32, 64, 128)  # those of `quantize_pretrained`; a warp rotates at most 128 inputs
 _MIN_CAPABILITY = 9.0  # Hopper. The kernels assemble from 8.0 on, but no older GPU has run them.
@@ -49,13 +49,12 @@ def branches(
     rotation: int,
     rounding: Rounding,
     source: Source | None = None,
-    dtype: Any = None,
 ) -> dict[str, Callable[[], jax.Array]]:
     """Builds the branches of `platform_dependent` for `x` ``[rows, in]`` times a packed matrix.
 
     A branch smooths, rotates and rounds the rows first, and has no derivative. There are none if no
     kernel takes these operands. `scale` ``[groups, out]`` is the matrix's, and `source` the stack
-    from which it was taken, if any. `dtype` is the one in which the float model multiplies.
+    from which it was taken, if any.
     """
     rows, inputs = x.shape
     fits = inputs % GROUP == 0 and inputs <= MAX_INPUTS and rotation in _ROTATIONS
@@ -70,25 +69,22 @@ def branches(
     is_sharded = any(mesh.size > 1 or mesh.manual_axes for mesh in meshes)
     is_local = all(mesh.size <= 1 or mesh.are_all_axes_manual for mesh in meshes)
     if rows <= MAX_ROWS * max(_MAX_PASSES.values()) and not is_sharded:
-        platforms, format = ("cuda", "tpu"), Format(codes.bits, rotation, rounding)
-    elif is_local:
-        platforms, format = ("cuda",), Format(codes.bits, rotation, rounding, dtype)
+        platforms = "cuda", "tpu"
+    elif unpacked is not None and rows <= _MAX_ROWS_IN_LOOP and is_local:
+        platforms = ("cuda",)
     else:
         return {}
 
     def accelerated() -> jax.Array:
-        given = operands if source is None else _in_stack(operands, source)
-        # The result has the type of `x`, also where only the weight differs between devices.
-        given = given._replace(x=varying.over(x, varying.axes_of(given)))
-        arrays, tree = jax.tree.flatten(given)
-        return _product.bind(*arrays, tree=tree, format=format)
+        arrays, tree = jax.tree.flatten(operands if source is None else _in_stack(operands, source))
+        return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
 
     return dict.fromkeys(platforms, accelerated)
 
 
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
     """Computes in XLA what the kernels do: the products ``[matrices, rows, out]``."""
-    codes, row_scales = _round_in_xla(operands, format)
+    codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
     if (floats := _find_floats(operands)) is not None:
         return multiply_codes_by_floats(codes, row_scales, floats)
     weights = _take_matrices(operands, format).unpack_for_product(codes)
@@ -116,15 +112,6 @@ def multiply_codes_by_floats(
     return sums * row_scales
 
 
-def _round_in_xla(operands: Operands, format: Format) -> tuple[jax.Array, jax.Array]:
-    """Returns the rows' codes and scales; the matrices stay apart, so they may be sharded."""
-
-    def round_rows(x: jax.Array, smoothing: Smoothing | None) -> tuple[jax.Array, jax.Array]:
-        return format.rounding(x, smoothing, format.rotation, format.dtype)
-
-    return jax.vmap(round_rows)(operands.x.astype(jnp.float32), operands.smoothing)
-
-
 def _find_floats(operands: Operands) -> jax.Array | None:
     """Returns the unpacked matrices if they are floats, which differ from the packed ones."""
     unpacked = operands.unpacked
@@ -134,7 +121,7 @@ def _find_floats(operands: Operands) -> jax.Array | None:
 
 def multiply_by_sums(operands: Operands, format: Format) -> jax.Array:
     """Computes the same products as sums, into which a GPU's compiler fuses the unpacking."""
-    codes, row_scales = _round_in_xla(operands, format)
+    codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
     weights = _take_matrices(operands, format).unpack_in_order().astype(jnp.int32)
     matrices, _, groups, lines, *_ = weights.shape
 
@@ -218,16 +205,15 @@ def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **opt
     may_use_kernel = os.environ.get("GOSSAMER_PALLAS") != "0" and not is_exported
 
     def choose(operands: Operands, format: Format) -> jax.Array:
-        packed = operands._replace(x=operands.x.astype(jnp.float32), unpacked=None)
-        rows = operands.x.shape[1]
-        has_many_rows = isinstance(rows, int) and rows > MAX_ROWS * _MAX_PASSES[platform]
-        only_rounds = platform == "cuda" and (has_many_rows or operands.unpacked is not None)
-        if may_use_kernel and only_rounds and is_local and _suits_rounding(operands, format):
+        packed = operands._replace(unpacked=None)
+        is_in_loop = operands.unpacked is not None and platform == "cuda"
+        if may_use_kernel and is_in_loop and is_local and _suits_rounding(packed, format):
             return multiply_after_kernel(operands, format)
         if _find_floats(operands) is not None:
             return multiply_unpacked(operands, format)
         if may_use_kernel and is_on_one_device and _suits(platform, packed, format):
             return multiply_in_passes(functools.partial(_by_kernel, platform), packed, format)
+        rows = operands.x.shape[1]
         if platform == "cuda" and isinstance(rows, int) and 0 < rows <= _MAX_SUMMED_ROWS:
             return multiply_by_sums(operands, format)
         return multiply_unpacked(operands, format)
@@ -245,25 +231,14 @@ def _suits(platform: str, operands: Operands, format: Format) -> bool:
         return False
     _, rows_of_pass = _divide_rows(rows)
     of_pass = shapes._replace(x=shapes.x.update(shape=(matrices, rows_of_pass, inputs)))
-    return _check_of(platform)(of_pass, format._replace(dtype=None))
+    return _check_of(platform)(of_pass, format)
 
 
 def _suits_rounding(operands: Operands, format: Format) -> bool:
     """Returns whether `multiply_after_kernel` takes these shapes, and passes its check."""
-    if not 0 < operands.x.size <= _MAX_ELEMENTS:
-        return False
-    # The kernel does not see the matrix, so one block of outputs serves to compare its codes.
-    matrices, rows, inputs = operands.x.shape
-    shapes = _find_shapes(operands)._replace(
-        x=jax.ShapeDtypeStruct((matrices, min(rows, _MAX_CHECKED_ROWS), inputs), operands.x.dtype),
-        lines=jax.ShapeDtypeStruct((matrices, 1, inputs // 4, LINE), jnp.uint8),
-        steps=None,
-        scale=jax.ShapeDtypeStruct((matrices, 1, WIDE), jnp.float32),
-        picks=None,
-        unpacked=None,
-    )
-    exact = format._replace(bits=8, dtype=None)
-    return _check_of("cuda", multiply_after_kernel)(shapes, exact)
+    shapes = _find_shapes(operands)
+    fits = shapes.x.shape[1] <= _MAX_ROWS_IN_LOOP and 0 < shapes.x.size <= _MAX_ELEMENTS
+    return fits and _check_of("cuda", multiply_after_kernel)(shapes, format)
 
 
 def _find_shapes(operands: Operands) -> Any:
@@ -273,8 +248,7 @@ def _find_shapes(operands: Operands) -> Any:
 def _apply(product: Callable[..., jax.Array], *arrays: Any, tree: Any, format: Format) -> jax.Array:
     """Evaluates the primitive, whose arrays have the axis of matrices only under `vmap`."""
     operands = tree.unflatten(arrays)
-    if operands.x.dtype != jnp.bfloat16:  # which the rounding kernel reads as it is
-        operands = operands._replace(x=operands.x.astype(jnp.float32))
+    operands = operands._replace(x=operands.x.astype(jnp.float32))
     if operands.x.ndim == 3:
         return product(operands, format)
     single = jax.tree.map(lambda array: array[None], operands)

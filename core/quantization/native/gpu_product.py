@@ -59,11 +59,10 @@ def multiply(operands: Operands, format: Format) -> jax.Array:
     return y.reshape(matrices, rows, outputs)
 
 
-@functools.partial(jax.jit, static_argnames="rotation")  # matrices of one width share a kernel
 def round_rows(
     x: jax.Array, smoothing: Smoothing | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
-    """Rounds ``[matrices, rows, in]`` to int8, with scales that are NaN for a non-finite row."""
+    """A `Rounding` of ``[matrices, rows, in]`` to int8, whose scale is NaN for a non-finite row."""
     codes, scales = _launch_rounding(x, smoothing, rotation, jnp.int8)
     return codes.reshape(x.shape), scales.reshape(*x.shape[:-1], 1)
 
@@ -94,7 +93,7 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
         together = max(rotation // _WORD, 1)
         line = jnp.minimum(line, lines - together + (thread & (together - 1)))
         places = [_WORD * line + i for i in range(_WORD)]
-        values = [warps.load(x, program * inputs + place).astype(jnp.float32) for place in places]
+        values = [warps.load(x, program * inputs + place) for place in places]
         if smoothing:
             factors = [warps.load(smoothing[0], matrix * inputs + place) for place in places]
             values = [value * factor for value, factor in zip(values, factors, strict=True)]

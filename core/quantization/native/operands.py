@@ -7,15 +7,15 @@ import jax
 
 from .smoothing import Smoothing
 
-Rounding = Callable[[jax.Array, Smoothing | None, int, Any], tuple[jax.Array, jax.Array]]
-"""``(x, smoothing, rotation, dtype) -> (codes, scale [rows, 1])``: rounds rows in XLA."""
+Rounding = Callable[[jax.Array, Smoothing | None, int], tuple[jax.Array, jax.Array]]
+"""``(x, smoothing, rotation) -> (codes, scale [..., rows, 1])``: the rounding of rows in XLA."""
 
 
 class Operands(NamedTuple):
     """The arrays of some products of one shape, each with rows and a matrix of its own."""
 
     x: jax.Array
-    """``[matrices, rows, in]`` float32 or bfloat16; the inputs are whole groups of 32."""
+    """``[matrices, rows, in]`` float32; the inputs are whole groups of 32."""
     lines: jax.Array
     """``[matrices, blocks, in / 4, 64]`` uint8, see `PackedCodes`."""
     steps: jax.Array | None
@@ -57,8 +57,6 @@ class Format(NamedTuple):
     """The block size of the Hadamard transform of the smoothed inputs; 1 for none."""
     rounding: Rounding
     """Smooths, rotates and rounds rows to 8 bits."""
-    dtype: Any = None
-    """That of the float model's matmul, in whose precision `rounding` may rotate; None is exact."""
 
 
 Product = Callable[[Operands, Format], jax.Array]

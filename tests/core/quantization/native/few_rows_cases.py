@@ -14,7 +14,7 @@ from gossamer.core.quantization.native.operands import Format, Operands
 from gossamer.core.quantization.native.packed_codes import PackedCodes
 
 
-def draw(matrices, rows, inputs, outputs, bits, rotation, dtype=np.float32):
+def draw(matrices, rows, inputs, outputs, bits, rotation):
     """Operands, their format, and their product; without a rotation, no smoothing and no steps."""
     random = np.random.default_rng(0)
     most = 2 ** (bits - 1)
@@ -25,13 +25,12 @@ def draw(matrices, rows, inputs, outputs, bits, rotation, dtype=np.float32):
         weights = codes * np.repeat(steps, 32, axis=1)
     packed = PackedCodes.of(codes, bits, steps)
     smoothing = jnp.empty((matrices, inputs)) if rotation > 1 else None
-    x, scale = jnp.empty((matrices, rows, inputs), dtype), jnp.empty((matrices, 1, outputs))
+    x, scale = jnp.empty((matrices, rows, inputs)), jnp.empty((matrices, 1, outputs))
     format = Format(bits, rotation, round_inputs)
     operands = make_up_operands(Operands(x, packed.lines, packed.steps, scale, smoothing), format)
     operands = operands._replace(lines=packed.lines, steps=packed.steps)
 
-    factors = 1 if operands.smoothing is None else operands.smoothing[:, None]
-    smoothed = operands.x.astype(np.float32) * factors
+    smoothed = operands.x * (1 if operands.smoothing is None else operands.smoothing[:, None])
     rotated = (smoothed.reshape(-1, rotation) @ scipy.linalg.hadamard(rotation)).reshape(x.shape)
     row_scales = (np.abs(rotated).max(-1, keepdims=True) / 127).astype(np.float32)
     sums = np.rint(rotated / row_scales).astype(np.int64) @ weights

@@ -10,14 +10,13 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-import scipy.linalg
 
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import deployed
 from gossamer.core.quantization import quantize as quantize_model
 from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW
-from gossamer.core.quantization.native import device_check, few_rows
+from gossamer.core.quantization.native import few_rows
 from gossamer.core.quantization.native.packed_codes import PackedCodes
 from gossamer.core.quantization.pretrained import _rounding
 
@@ -95,7 +94,7 @@ def test_a_gpu_divides_more_rows_among_calls_of_the_kernel(params, number, expec
         return few_rows.multiply_unpacked(operands, format)
 
     monkeypatch.setattr(few_rows, "_by_kernel", kernel)
-    monkeypatch.setattr(few_rows, "_check_of", lambda *_: lambda *_: True)
+    monkeypatch.setattr(few_rows, "_check_of", lambda platform: lambda *_: True)
     has_kernel(deployed(product), params, rows(number), platform="cuda")
     assert seen == expected
 
@@ -131,39 +130,6 @@ def test_a_training_loop_gets_the_rounding_kernel_unless_xla_shards_it(training_
     assert not has_kernel(function, params, jax.device_put(x, sharding), platform="cuda")
     monkeypatch.setenv("GOSSAMER_PALLAS", "0")
     assert not has_kernel(on_two_devices(function), params, x, platform="cuda")
-
-
-@pytest.mark.slow
-def test_many_rows_are_rounded_by_the_kernel_after_one_small_check(params, monkeypatch):
-    checked = set()
-
-    def check(shapes, format):
-        checked.add((shapes, format))
-        return True
-
-    monkeypatch.setattr(few_rows, "_check_of", lambda platform, product: check)
-    for number in 200, 100_000:
-        x = jax.ShapeDtypeStruct((number, 60), jnp.bfloat16)
-        assert has_kernel(deployed(product), params, x, platform="cuda")
-    ((shapes, format),) = checked
-    assert (shapes.x.shape, shapes.x.dtype) == ((1, 128, 64), jnp.bfloat16)
-    # The check compares with XLA, so its rows must have the same codes in every order of summation.
-    operands = device_check.make_up_operands(shapes, format)
-    smoothed = operands.x.astype(np.float64) * operands.smoothing[:, None]
-    rotated = smoothed[0] @ scipy.linalg.hadamard(64)
-    codes = 127 * rotated / np.abs(rotated).max(-1, keepdims=True)
-    np.testing.assert_array_equal(codes, codes.round())
-
-
-@pytest.mark.slow
-def test_devices_with_their_own_outputs_get_the_rounding_kernel():
-    mesh = jax.sharding.Mesh(jax.devices()[:2], "outputs")
-    by_output = jax.P(None, "outputs")
-    function = jax.shard_map(
-        quantize_model(product), mesh=mesh, in_specs=(by_output, jax.P()), out_specs=by_output
-    )
-    params = {"w": np.random.default_rng(0).normal(size=(60, 128)).astype("f")}
-    assert has_kernel(function, params, rows(128), platform="cuda")
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import functools
 
 import jax
-import jax.numpy as jnp
 import numpy as np
 import pytest
 
@@ -44,10 +43,7 @@ def test_sums_are_exact_and_rows_independent(multiply, sizes):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("multiply")
-@pytest.mark.parametrize(
-    "sizes",
-    [(2, 3, 640, 17, 4, 128), (1, 35, 32, 8, 8, 1), (2, 3, 256, 17, 4, 128, jnp.bfloat16)],
-)
+@pytest.mark.parametrize("sizes", [(2, 3, 640, 17, 4, 128), (1, 35, 32, 8, 8, 1)])
 def test_the_rounding_kernel_alone_gives_the_same_sums(sizes):
     operands, format, expected = cases.draw(*sizes)
     operands.x[0, 0], expected[0, 0] = 0, 0
