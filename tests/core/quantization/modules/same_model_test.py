@@ -27,6 +27,7 @@ from .idioms import ROWS, WIDTH
 X = np.random.default_rng(0).normal(size=(ROWS, WIDTH)).astype(np.float32)
 # Ten times the error of float32 in an activation, by which two orders of a sum differ.
 JITTER, JITTERED_TRIALS, MAX_DRAWS = 4e-6, 8, 50
+CODE_ERROR = 1e-7  # of a rotation in float32, relative to the range of the codes
 
 
 def empty_memory():
@@ -83,25 +84,35 @@ def kind_of(path):
     return path.removesuffix("/value").rpartition("/")[2]
 
 
-def round_matrices(matrices, bits):
+def round_matrices(matrices, bits, shift):
     """Rounds ``[..., 32, out]``, which has one group for each output, in the rotated basis."""
     basis = scipy.linalg.hadamard(WIDTH) * draw_signs(WIDTH) / np.sqrt(WIDTH)
     rotated = basis @ np.asarray(matrices, np.float64)
     extreme = np.take_along_axis(rotated, np.abs(rotated).argmax(-2, keepdims=True), -2)
     lowest = -127 if bits == 8 else -(2 ** (bits - 1))
-    codes = np.clip(np.round(rotated * lowest / extreme), lowest, 2 ** (bits - 1) - 1)
+    codes = np.clip(np.round(rotated * lowest / extreme + shift), lowest, 2 ** (bits - 1) - 1)
     return jnp.asarray(basis.T @ (codes * extreme / lowest), jnp.float32)
 
 
-def round_params(params, bits):
-    """The weights that are to be rounded, by their paths."""
+def round_params(params, bits, shift=0.0):
+    """The weights that are to be rounded, by their paths; `shift` is added to unrounded codes."""
     rounded = {}
     for path, x in named_leaves(params):
         if kind_of(path) in idioms.INPUTS_FIRST:
-            rounded[path] = round_matrices(x, bits)
+            rounded[path] = round_matrices(x, bits, shift)
         elif kind_of(path) in idioms.INPUTS_LAST:
-            rounded[path] = round_matrices(x.T, bits).T
+            rounded[path] = round_matrices(x.T, bits, shift).T
     return {path.removesuffix("/value"): x for path, x in rounded.items()}
+
+
+def draw_params(random, like, bits):
+    """Draws weights of which none lies so near to two codes that float32 may take either."""
+    for _ in range(MAX_DRAWS):
+        params = jax.tree.map(lambda x: jnp.float32(random.normal(size=x.shape) / 6), like)
+        down, up = (round_params(params, bits, sign * 2**bits * CODE_ERROR) for sign in (-1, 1))
+        if all(np.array_equal(down[path], up[path]) for path in down):
+            return params
+    raise AssertionError("every draw had a tie")
 
 
 def draw_steps(random, is_eager):
@@ -128,7 +139,7 @@ def test_a_model_is_the_float_one_on_rounded_weights(seed):
         chex.assert_trees_all_equal(library.params(model), first, strict=True)
     if random.random() < 0.5:
         model = pickle.loads(pickle.dumps(model))
-    checkpoint = jax.tree.map(lambda x: jnp.float32(random.normal(size=x.shape) / 6), first)
+    checkpoint = draw_params(random, first, bits)
 
     plain, model = library.load(plain, checkpoint), library.load(model, checkpoint)
     variables = {"params": checkpoint} if isinstance(library, Linen) else None
