@@ -37,7 +37,7 @@ def sections(paper: catalog.Paper) -> dict[str, str]:
         wording.markdown_table(wording.beside_paper(test.compare(results))),
         f"![Our results for arXiv:{paper.number}](../figures/{paper.number}.png)",
         textwrap.fill(test.CAPTION, WIDTH),
-        *_captioned(report.sizes_of(paper, test.FULL)),
+        *captioned(report.sizes_of(paper, test.FULL)),
     ]
     verdicts = [
         f"    {full['command']}",
@@ -45,7 +45,7 @@ def sections(paper: catalog.Paper) -> dict[str, str]:
         _bullets(
             [f"{results['data']}.", *test.describe(results), origin.describe(full["origins"])]
         ),
-        *_captioned(report.tables_of(paper, results)),
+        *captioned(report.tables_of(paper, results)),
     ]
     if (path := _stored_path(paper, "pilot")).exists():
         pilot = _read(path)
@@ -95,13 +95,23 @@ def update(paper: catalog.Paper) -> None:
     manual = DOCS / f"papers/{paper.number}.md"
     text = manual.read_text(encoding="utf-8")
     for heading, section in sections(paper).items():
-        before, after = re.split(rf"(?ms)^## {heading}\n.*?(?=^## )", text)
-        text = before + section + after
+        text = replace_section(text, heading, section)
     texts = {manual: text, report.LONG_FORMS / f"{paper.number}.json": long_form(paper, results)}
-    figure = PIL.Image.open(io.BytesIO(page.to_png(paper.load().draw(results)))).convert("RGB")
-    figure.quantize(COLORS).save(DOCS / f"figures/{paper.number}.png", optimize=True)
+    save_figure(paper.load().draw(results), DOCS / f"figures/{paper.number}.png")
     for path, text in texts.items():
         path.write_text(text, encoding="utf-8")
+
+
+def replace_section(text: str, heading: str, section: str) -> str:
+    """Replaces a section of a page, with its heading; another section must follow it."""
+    before, after = re.split(rf"(?ms)^## {heading}\n.*?(?=^## )", text)
+    return before + section + after
+
+
+def save_figure(figure: Any, path: Path) -> None:
+    """Writes a figure of matplotlib as a small PNG file."""
+    image = PIL.Image.open(io.BytesIO(page.to_png(figure))).convert("RGB")
+    image.quantize(COLORS).save(path, optimize=True)
 
 
 def _stored_path(paper: catalog.Paper, form: str) -> Path:
@@ -113,7 +123,8 @@ def _read(path: Path) -> dict[str, Any]:
     return json.loads(path.read_text(encoding="utf-8"))
 
 
-def _captioned(tables: dict[str, list[list[str]]]) -> Iterator[str]:
+def captioned(tables: dict[str, list[list[str]]]) -> Iterator[str]:
+    """Yields each caption and then its table, as paragraphs."""
     for caption, rows in tables.items():
         yield textwrap.fill(caption, WIDTH)
         yield wording.markdown_table(rows)
