@@ -90,6 +90,10 @@ def greedy_decode(
         durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
             last logits are then those of moving on by so many frames.
 
+    Returns:
+        The `labels`, their `label_paddings` and the `frames` that emitted them, each
+        ``[batch, max_labels]``, and the paths' log probabilities, `scores` ``[batch]``.
+
     Example:
         >>> from gossamer.speech import greedy_decode
         >>> def predictor_step(tokens, state):

@@ -3,6 +3,7 @@
 `module_transducer` gives the methods that the module needs, and `config.packed_module` the header.
 """
 
+import functools
 import os
 from typing import Any
 
@@ -48,13 +49,18 @@ def save(
         ValueError: if it cannot decode with these variables and this vocabulary.
     """
     _check_methods(model, "model")
-    packed = _pack(model, variables)
+    _check_variables(model, variables)
     num_features = read_features(data).size
     remedy = (
         "Pass the variables of one replica (see `gossamer.average`) and the corpus of the "
         f"training, whose `features` have the size {num_features}"
     )
-    used = _find_used_weights(packed, num_features, vocabulary, "`model` cannot decode", remedy)
+    decoding = num_features, vocabulary, "`model` cannot decode", remedy
+    if _is_quantized_but_uncalled(model):
+        # As after restoring a finished run. Only a call shows how each weight is to be quantized.
+        _find_used_weights(functools.partial(_call_copy, model), variables, *decoding)
+    packed = _pack(model, variables)
+    used = _find_used_weights(_make_apply(packed), packed.params, *decoding)
     description = Description(type(model).__name__, data, vocabulary, used)
     with whole_file.draft(path) as draft:
         packed.save(draft)
@@ -76,14 +82,12 @@ def load(path: str | os.PathLike[str], module: Any, description: Description) ->
     problem = f"{os.fspath(path)}: `module` does not fit the file"
     remedy = f"Pass a {description.class_name} with the sizes that it was saved with"
     num_features = read_features(description.data).size
-    used = _find_used_weights(packed, num_features, description.vocabulary, problem, remedy)
+    apply, vocabulary = _make_apply(packed), description.vocabulary
+    used = _find_used_weights(apply, packed.params, num_features, vocabulary, problem, remedy)
     # Linen ignores the weights of layers that a module lacks.
     if unused := sorted({*description.used_weights} - {*used}):
         raise ValueError(f"{problem}, since it does not use {unused[0]}. {remedy}.")
-    apply = _make_apply(packed)
-    return module_transducer.of_module(
-        apply, packed.params, description.data, description.vocabulary
-    )
+    return module_transducer.of_module(apply, packed.params, description.data, vocabulary)
 
 
 def _check_methods(module: Any, argument: str) -> None:
@@ -99,18 +103,37 @@ def _check_methods(module: Any, argument: str) -> None:
         )
 
 
-def _pack(model: Any, variables: Any) -> PretrainedNetwork:
-    """Returns the float function of a module, with its weights as they are to be stored."""
-    function = frameworks.as_function(model)
-    holds_weights = isinstance(function, frameworks.ModuleFunction)
+def _check_variables(model: Any, variables: Any) -> None:
+    holds_weights = frameworks.find_linen(model) is None
     if holds_weights != (variables is None):
         raise ValueError(
             "`variables` must be those of a Linen module, or None for an NNX module, which holds "
             "its weights itself; put a trained `nnx.State` back with `nnx.update`."
         )
+
+
+def _is_quantized_but_uncalled(model: Any) -> bool:
+    mark = getattr(model, marks.MARK, None)
+    plan = (
+        mark.plan if isinstance(mark, marks.Mark) else mark
+    )  # A Linen module has the plan itself.
+    return plan is not None and not plan.has_decisions
+
+
+def _call_copy(model: Any, variables: Any, *inputs: Any, method: str) -> Any:
+    """Calls a method of a module; dropout and batch statistics of NNX change only a copy."""
+    if variables is not None:
+        return model.apply(variables, *inputs, method=method)
+    return getattr(jax.tree.map(lambda x: x, model), method)(*inputs)
+
+
+def _pack(model: Any, variables: Any) -> PretrainedNetwork:
+    """Returns the float function of a module, with its weights as they are to be stored."""
     is_traced = getattr(model, marks.MARK, None) is not None
     if is_traced or named_policies.find_quantized(model) is not None:
         return quantization.pack_model(model, variables)
+    function = frameworks.as_function(model)
+    holds_weights = isinstance(function, frameworks.ModuleFunction)
     weights = average_copies(function.take_arrays() if holds_weights else variables)
     for name, array in named_leaves(weights):
         if not jnp.isfinite(array).all():
@@ -135,13 +158,12 @@ def _make_apply(packed: PretrainedNetwork) -> Apply:
 
 
 def _find_used_weights(
-    packed: PretrainedNetwork, num_features: int, vocabulary: Vocabulary, problem: str, remedy: str
+    apply: Apply, params: Any, num_features: int, vocabulary: Vocabulary, problem: str, remedy: str
 ) -> tuple[str, ...]:
     """Traces one step of decoding, and returns the names of the weights on which it depends.
 
     If that fails, a `ValueError` states the `problem`, its cause and the `remedy`.
     """
-    apply = _make_apply(packed)
 
     def decode(params: Any, features: jax.Array, paddings: jax.Array) -> Any:
         encoded, paddings = apply(params, features, paddings, method="encode")
@@ -168,7 +190,7 @@ def _find_used_weights(
 
     # With floats in place of packed weights, the trace is that of the user's own code.
     shapes = jax.tree.map(
-        lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), packed.params, is_leaf=is_stored
+        lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params, is_leaf=is_stored
     )
     inputs = module_transducer.describe_inputs(num_features)
     try:

@@ -171,6 +171,30 @@ def test_an_nnx_module_decodes_without_dropout(is_quantized, corpus, nnx, tmp_pa
         speech.save(tmp_path / "mine", model, nnx.state(model), corpus)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("library", ["linen", "nnx"])
+def test_a_restored_model_is_saved_as_a_called_one(library, corpus, variables, nnx, tmp_path):
+    class Restored(InLinen):
+        """No call in this process has shown how it uses its weights."""
+
+    for name, kind in ("restored", Restored), ("called", InLinen):
+        if library == "linen":
+            model, weights = gossamer.quantize(kind()), variables
+        else:
+            model, weights = make_nnx(nnx, 0), None
+            model.encode(9 * INPUTS[0], INPUTS[1])  # moves the statistics, as training does
+            model = gossamer.quantize(model)
+        if name == "called":
+            if weights is None:
+                model.eval()  # which keeps the statistics
+            bound = model if weights is None else model.bind(weights)
+            predicted, _ = bound.predict_step(jnp.zeros(1, jnp.int32), bound.initial_state(1))
+            bound.join(bound.encode(*INPUTS)[0][:, 0], predicted)
+        speech.save(tmp_path / name, model, weights, corpus)
+    np.testing.assert_equal(load_file(tmp_path / "restored"), load_file(tmp_path / "called"))
+    assert any(x.dtype == np.uint8 for x in load_file(tmp_path / "restored").values())
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(
     ("kind", "policy"), [(Reversed, None), (Reversed, "int8"), (speech.Transducer, "traced")]
