@@ -19,10 +19,10 @@ examples:
   gossamer bench study                                 ten networks on the bundled images
   gossamer bench study --networks resnet18 --methods ssgd dpsgd scalecom --seeds 0 1 2
   gossamer bench study --networks vgg19 --rates 1 2 4 --diagnose --slices
-  gossamer bench study --scale small --data my/images
-  gossamer bench study --scale cifar --part 1 8        one of eight processes
+  gossamer bench study --data my/images --width 1 --batch-size 128 --steps 10000
+  gossamer bench study --part 1 8                      one of eight processes
   gossamer bench study --table-only                    only the table of finished runs"""
-_COMMON = ("--scale", "--data", "--networks", "--methods", "--batches", "--seeds", "--run")
+_COMMON = ("--data", "--networks", "--methods", "--batches", "--seeds", "--run")
 _OUTPUTS = "table.txt", "accuracy.png", "learning_rates.png", "slices.png"
 
 

@@ -10,6 +10,7 @@ from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.learners_config import CompressionConfig, LearnersConfig
 
 PolicyName = Literal["int4", "int4_max", "int8"]  # `policies`
+Schedule = Literal["steps", "cosine", "constant", "imagenet"]
 
 # The tasks of the large-batch study, see `study_config`, and all networks of the catalog.
 CifarTask = Literal[
@@ -136,7 +137,7 @@ class OptimizerConfig:
     """Number of training steps. Each replica performs one update per step."""
     learning_rate: float = 0.1
     """Peak learning rate."""
-    schedule: Literal["steps", "cosine", "constant", "imagenet"] = "steps"
+    schedule: Schedule = "steps"
     """Learning rate schedule. `steps` divides the learning rate by 10 at 50% and 75% of training,
     `imagenet` divides it by 10 at 30%, 60% and 90%, and `cosine` decays it to zero."""
     warmup: float = 0.05

@@ -33,7 +33,7 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
     index, total = part
     if not 1 <= index <= total:
         raise ValueError(f"`part` must be K of N with 1 <= K <= N, got {index} of {total}.")
-    images = functools.cache(functools.partial(open_data, study.data_name))
+    images = functools.cache(functools.partial(open_data, study.data))
     for setting in study.runs()[index - 1 :: total]:
         where = Path(folder) / setting.name
         options = experiment.as_recorded(setting.config, where).data
@@ -60,7 +60,7 @@ def finished(study: StudyConfig, folder: str | Path) -> list[Row]:
 
 def num_classes(study: StudyConfig) -> int:
     """Classes of a study's data."""
-    return _count_classes(study.data_name)
+    return _count_classes(study.data)
 
 
 @functools.cache

@@ -3,10 +3,6 @@
 Every run sees the same number of images.  A batch f times as large takes 1/f of the steps at f
 times the learning rate (linear scaling), times each factor of `rates`.
 
-Scales are configurations: "toy" for the bundled images, "small" for CIFAR-10 on a CPU, "cifar" and
-"imagenet" for GPUs with recipes of our own, and "paper_cifar" and "paper_imagenet" with the
-networks and recipes of section 4 of Zhang et al.
-
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
         Stochastic Gradient Descent", 2021, arXiv:2112.01433.
@@ -15,7 +11,7 @@ References:
 """
 
 import itertools
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any, Literal, NamedTuple, get_args
 
 from ..core.learners_config import CompressionConfig, LearnersConfig
@@ -23,10 +19,10 @@ from .config import (
     Changes,
     CifarTask,
     DataConfig,
-    ImageNetTask,
     NetworkConfig,
     NetworkName,
     OptimizerConfig,
+    Schedule,
     VisionConfig,
 )
 
@@ -50,19 +46,8 @@ MethodName = Literal[
     "sparse_65",
     "sparse_400",
 ]
-Scale = Literal["toy", "small", "cifar", "imagenet", "paper_cifar", "paper_imagenet"]
 
 CIFAR_TASKS = get_args(CifarTask)
-IMAGENET_TASKS = get_args(ImageNetTask)
-# By the sizes in the paper's table 6, two of its networks are not those that have their names here.
-_AS_IN_THE_PAPER = {"efficientnet_b0": "efficientnet_b0_2019", "shufflenet": "shufflenet_v2"}
-_DEFAULT_NETWORKS = {
-    "small": ("resnet6",),
-    "imagenet": IMAGENET_TASKS,
-    "paper_cifar": tuple(_AS_IN_THE_PAPER.get(name, name) for name in CIFAR_TASKS),
-    "paper_imagenet": IMAGENET_TASKS,
-}
-_WITHOUT_BATCH_NORM = ("alexnet", "vgg11")  # the paper gives them a tenth of the rate
 
 
 class Method(NamedTuple):
@@ -106,70 +91,13 @@ METHODS |= {
     for rate in (65, 400)
 }
 
-SCALES: dict[str, VisionConfig] = {
-    "toy": VisionConfig(
-        data=DataConfig(batch_size=32),
-        network=NetworkConfig(width=0.125),
-        optimizer=OptimizerConfig(steps=750, learning_rate=0.05, warmup=0.1),
-        learners=LearnersConfig(number=4, engine="auto"),
-        log_every=10,
-    ),
-    "small": VisionConfig(
-        data=DataConfig(name="cifar10", batch_size=64, changes=Changes(padding=2)),
-        network=NetworkConfig("resnet6", width=0.25),
-        optimizer=OptimizerConfig(steps=12 * 768, learning_rate=0.1, schedule="cosine", warmup=0.2),
-        learners=LearnersConfig(number=8),
-        log_every=768,
-        checkpoint_every=3072,
-    ),
-    "cifar": VisionConfig(
-        data=DataConfig(name="cifar10", batch_size=128),
-        optimizer=OptimizerConfig(steps=320 * 390, learning_rate=0.1, warmup=10 / 320),
-        learners=LearnersConfig(number=16, engine="auto"),
-        log_every=100,
-        checkpoint_every=2000,
-    ),
-    "imagenet": VisionConfig(
-        data=DataConfig(name="imagenet2012", size=224, batch_size=256),
-        network=NetworkConfig("resnet50", precision="bfloat16"),
-        optimizer=OptimizerConfig(
-            steps=90 * 5004, learning_rate=0.1, warmup=5 / 90, weight_decay=1e-4
-        ),
-        learners=LearnersConfig(number=16, engine="auto"),
-        log_every=100,
-        checkpoint_every=2000,
-    ),
-}
-# The rate grows with the batch from 1,024 on (table 1), and no warm-up is named.
-SCALES["paper_cifar"] = replace(
-    SCALES["cifar"],
-    data=DataConfig(name="cifar10", batch_size=1024),
-    optimizer=OptimizerConfig(steps=320 * 50_000 // 1024, learning_rate=0.1, warmup=0.0),
-)
-SCALES["paper_imagenet"] = replace(
-    SCALES["imagenet"],
-    network=NetworkConfig("resnet50"),
-    optimizer=OptimizerConfig(
-        steps=100 * 5004, learning_rate=0.1, schedule="imagenet", warmup=5 / 100, weight_decay=1e-4
-    ),
-)
-SCALES = {
-    name: replace(config, data=config.data.with_flips_and_crops())
-    for name, config in SCALES.items()
-}
-
 
 @dataclass(frozen=True)
 class StudyConfig:
     """Grid of training runs."""
 
-    scale: Scale = "toy"
-    """Size preset for the study. `toy` uses the bundled images, `small` takes minutes per CIFAR-10
-    run on a CPU, and `cifar` and `imagenet` need GPUs. `paper_cifar` and `paper_imagenet` use the
-    settings of arXiv:2112.01433."""
-    networks: tuple[NetworkName, ...] = ()
-    """Architectures to train. Depending on `scale`, defaults to the ten CIFAR networks, the six
-    ImageNet networks, or ResNet-6 (for `small`)."""
+    networks: tuple[NetworkName, ...] = CIFAR_TASKS
+    """Architectures to train."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
     """Training methods to compare. `clt_k` is ScaleCom without its low-pass filter, and `sparse`
     also omits momentum. A numeric suffix is the compression ratio, and the suffix `all` compresses
@@ -183,14 +111,14 @@ class StudyConfig:
     """Random seeds for initialization and all other randomness."""
     epochs: float = 1.0
     """Multiplier for the number of training steps."""
-    warmup: float | None = None
-    """Fraction of the training steps used for linear warm-up. The default depends on `scale`."""
-    width: float | None = None
-    """Width multiplier for the networks' channel counts. The default depends on `scale`."""
-    size: int | None = field(default=None, kw_only=True)
-    """Input width and height in pixels. The default depends on `scale`."""
-    learners: int | None = None
-    """Number of data-parallel replicas. The default depends on `scale`."""
+    warmup: float = 0.1
+    """Fraction of the training steps used for linear warm-up."""
+    width: float = 0.125
+    """Width multiplier for the networks' channel counts."""
+    size: int = field(default=32, kw_only=True)
+    """Input width and height in pixels."""
+    learners: int = 4
+    """Number of data-parallel replicas."""
     compression: float = 100.0
     """Compression ratio for the `scalecom` method."""
     diagnose: bool = False
@@ -198,17 +126,33 @@ class StudyConfig:
     computations."""
     slices: bool = False
     """Measure the loss along a random direction around each final model."""
-    data: str | None = field(default=None, kw_only=True)
-    """Dataset name or image folder. The default depends on `scale`."""
-
-    @property
-    def data_name(self) -> str:
-        """The images of all runs."""
-        return self.data or SCALES[self.scale].data.name
+    _: KW_ONLY
+    data: str = "fashion"
+    """Dataset name or image folder."""
+    batch_size: int = 32
+    """Base batch size, summed over all replicas."""
+    steps: int = 750
+    """Number of training steps at the base batch size."""
+    learning_rate: float = 0.05
+    """Peak learning rate at the base batch size."""
+    schedule: Schedule = "steps"
+    """Learning rate schedule, as in `gossamer train vision`."""
+    warmup_from: float = 0.0
+    """Fraction of the peak learning rate at which the warm-up begins."""
+    weight_decay: float = 5e-4
+    """Weight decay of kernels."""
+    padding: int = 4
+    """Maximum random shift applied to small images, in pixels."""
+    precision: Literal["float32", "bfloat16"] = "float32"
+    """Precision of activations and matmuls."""
+    log_every: int = 10
+    """Steps between log lines at the base batch size."""
+    checkpoint_every: int = 200
+    """Steps between checkpoints."""
 
     def check(self) -> None:
         """Validates all runs before any starts."""
-        for name in ("methods", "batches", "rates", "seeds"):
+        for name in ("networks", "methods", "batches", "rates", "seeds"):
             if not getattr(self, name):
                 raise ValueError(f"`{name}` must not be empty.")
         if min(self.batches) < 1 or min(self.rates) <= 0 or self.epochs <= 0:
@@ -216,13 +160,15 @@ class StudyConfig:
                 f"`batches` must be at least 1, `rates` and `epochs` positive, got {self.batches}, "
                 f"{self.rates} and {self.epochs}."
             )
+        for name in ("batch_size", "steps", "learners", "log_every", "checkpoint_every"):
+            if getattr(self, name) < 1:
+                raise ValueError(f"`{name}` must be at least 1, got {getattr(self, name)}.")
         for run in self.runs():
             run.config.check()
 
     def runs(self) -> "list[Run]":
         """All runs of the grid, seeds last: a grid that is cut short has each setting once."""
-        names = self.networks or _DEFAULT_NETWORKS.get(self.scale, CIFAR_TASKS)
-        order = itertools.product(self.seeds, names, self.batches, self.rates, self.methods)
+        order = itertools.product(self.seeds, self.networks, self.batches, self.rates, self.methods)
         return [Run(*setting, self) for setting in order]
 
 
@@ -230,7 +176,7 @@ class Run(NamedTuple):
     """One run of a grid."""
 
     seed: int
-    network: str
+    network: NetworkName
     batch: int  # factor of the base batch
     rate: float  # factor of the linearly scaled rate
     method: str
@@ -244,40 +190,32 @@ class Run(NamedTuple):
 
     @property
     def config(self) -> VisionConfig:
-        """The configuration of this run: that of the study's scale, with the run's changes."""
-        study, base = self.study, SCALES[self.study.scale]
-        method = METHODS[self.method]
+        """The configuration of this run."""
+        study, method = self.study, METHODS[self.method]
         # A batch f times as large takes 1 / f of the steps, at f times the learning rate.
-        steps = max(round(study.epochs * base.optimizer.steps / self.batch), 1)
-        log_every = max(base.log_every // self.batch, 1)
-        num_learners = study.learners or base.learners.number
+        steps = max(round(study.epochs * study.steps / self.batch), 1)
+        log_every = max(study.log_every // self.batch, 1)
         compression = replace(CompressionConfig(rate=study.compression), **method.compression)
         can_diagnose = not compression.adapts_optimizer
-        base_rate, warmup_from = base.optimizer.learning_rate, 0.0
-        if study.scale == "paper_imagenet":
-            base_rate /= 10 if self.network in _WITHOUT_BATCH_NORM else 1
-            warmup_from = min(1 / (self.batch * self.rate), 1.0)  # it begins at the base rate
-        return replace(
-            base,
-            data=replace(
-                base.data,
-                name=study.data_name,
-                size=study.size or base.data.size,
-                batch_size=base.data.batch_size * self.batch,
-            ),
-            network=replace(
-                base.network, name=self.network, width=study.width or base.network.width
-            ),
-            optimizer=replace(
-                base.optimizer,
+        return VisionConfig(
+            data=DataConfig(
+                name=study.data,
+                size=study.size,
+                batch_size=study.batch_size * self.batch,
+                changes=Changes(padding=study.padding),
+            ).with_flips_and_crops(),
+            network=NetworkConfig(self.network, width=study.width, precision=study.precision),
+            optimizer=OptimizerConfig(
                 steps=steps,
-                learning_rate=base_rate * self.batch * self.rate,
-                warmup=base.optimizer.warmup if study.warmup is None else study.warmup,
-                warmup_from=warmup_from,
+                learning_rate=study.learning_rate * self.batch * self.rate,
+                schedule=study.schedule,
+                warmup=study.warmup,
+                warmup_from=study.warmup_from,
+                weight_decay=study.weight_decay,
             ),
-            learners=replace(
-                base.learners,
-                number=num_learners,
+            learners=LearnersConfig(
+                number=study.learners,
+                engine="auto",
                 diagnose_every=log_every if can_diagnose and study.diagnose else 0,
                 **method.learners,
             ),
@@ -285,5 +223,5 @@ class Run(NamedTuple):
             seed=self.seed,
             log_every=log_every,
             validate_every=steps,
-            checkpoint_every=min(base.checkpoint_every, steps),
+            checkpoint_every=min(study.checkpoint_every, steps),
         )

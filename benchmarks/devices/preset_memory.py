@@ -3,7 +3,7 @@
     make .venv/.cuda
     PYTHONPATH=.venv/cuda python benchmarks/devices/preset_memory.py
 
-Each preset has 16 learners, two on a device. Speech takes its longest bucket. What XLA assigns is
+Each preset has 16 learners, two on a device, and takes its longest bucket. What XLA assigns is
 counted, and not the workspaces that cuDNN would choose on a real GPU.
 """
 
@@ -26,11 +26,8 @@ from gossamer.speech.networks import acoustic, policies
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.training import frame_targets, loader, recipe
 from gossamer.speech.training.hybrid import frame_loss
-from gossamer.vision import calibration, classifier
-from gossamer.vision import recipe as image_recipe
-from gossamer.vision.study_config import SCALES
 
-LABELS, CLASSES = 46, 1000  # the papers' characters with the blank, and ImageNet's classes
+LABELS = 46  # the papers' characters with the blank
 
 
 def _rows(config: Any, number: int, *shape: int, dtype: Any = jnp.float32) -> Any:
@@ -74,28 +71,7 @@ def hybrid(preset: str) -> tuple[Any, Task]:
     return config, recipe.make_task(config, loss=loss, params=params, batches=batch)
 
 
-def images(preset: str) -> tuple[Any, Task]:
-    """See `transducer`."""
-    config = SCALES[preset]
-    network = classifier.create_network(config.network, CLASSES)
-    rows, image = config.data.batch_size, (config.data.size, config.data.size, 3)
-    one = jax.ShapeDtypeStruct((1, *image), jnp.float32)
-    params, statistics = jax.eval_shape(
-        lambda: calibration.draw_variables(network, jax.random.key(0), one)
-    )
-    return config, Task(
-        loss=image_recipe.loss_function(config, network),
-        params=params,
-        optimizer=image_recipe.optimizer(config),
-        schedule=lambda step: 0.0,  # only for diagnostics, which are off
-        batches={"images": _rows(config, rows, *image), "targets": _rows(config, rows, CLASSES)},
-        num_steps=config.optimizer.steps,
-        statistics=statistics,
-        statistics_decay=0.9,
-    )
-
-
-PRESETS = {"2108.12074-bac": transducer, "2110.11199-fixed-ring": hybrid, "paper_imagenet": images}
+PRESETS = {"2108.12074-bac": transducer, "2110.11199-fixed-ring": hybrid}
 
 
 def compile_step(config: Any, task: Task) -> Any:

@@ -2,7 +2,7 @@
 
     gossamer bench batch_statistics --networks mobilenet vgg19 --batches 1 16 --methods ssgd
 
-Runs of the large-batch study (`gossamer bench study`, toy scale); what has no checkpoints in the
+Runs of the large-batch study (`gossamer bench study`); what has no checkpoints in the
 folder, as a record of results has none, is trained first.  The averaged model of each is scored
 with the learners' moving averages and with statistics of 1, 10 and 100 batches.
 """

@@ -96,7 +96,6 @@ def gpu_benchmark():
         ("experiments/performance.md", gpu_benchmark),
         ("papers/2108.12074.md", lambda: preset_memory("2108.12074-bac", digits=0)),
         ("hybrid.md", lambda: preset_memory("2110.11199-fixed-ring", digits=0)),
-        ("vision.md", lambda: preset_memory("paper_imagenet", digits=1)),
     ],
 )
 def test_the_page_has_the_stored_figures(page, list_phrases):

@@ -1,6 +1,7 @@
-"""The scales of arXiv:2112.01433 against its section 4 and its table 6."""
+"""The recipes of arXiv:2112.01433 as studies, against its section 4 and its table 6."""
 
 from dataclasses import replace
+from typing import get_args
 
 import jax
 import numpy as np
@@ -8,38 +9,64 @@ import optax
 import pytest
 
 from gossamer.vision import models, recipe
+from gossamer.vision.config import CifarTask, ImageNetTask
 from gossamer.vision.models.catalog import CATALOG
 from gossamer.vision.study_config import StudyConfig
 
+# By the sizes in the table, two of its networks are not those that have their names here.
+AS_IN_THE_PAPER = {"efficientnet_b0": "efficientnet_b0_2019", "shufflenet": "shufflenet_v2"}
+STUDIES = {
+    "cifar": StudyConfig(
+        tuple(AS_IN_THE_PAPER.get(name, name) for name in get_args(CifarTask)),
+        data="cifar10",
+        batch_size=1024,
+        steps=15_625,
+        learning_rate=0.1,
+        warmup=0.0,
+    ),
+    "imagenet": StudyConfig(
+        get_args(ImageNetTask),
+        data="imagenet2012",
+        size=224,
+        batch_size=256,
+        steps=500_400,
+        learning_rate=0.1,
+        schedule="imagenet",
+        warmup=0.05,
+        warmup_from=1 / 32,
+    ),
+}
 MEBIBYTES = {  # in the order of the table
-    "paper_cifar": [11.11, 42.95, 76.45, 42.63, 26.54, 12.27, 8.76, 4.82, 23.53, 34.82],
-    "paper_imagenet": [233.08, 506.83, 506.85, 97.49, 95.48, 109.41],
+    "cifar": [11.11, 42.95, 76.45, 42.63, 26.54, 12.27, 8.76, 4.82, 23.53, 34.82],
+    "imagenet": [233.08, 506.83, 506.85, 97.49, 95.48, 109.41],
 }
 
 
-def runs(scale, batch=1, networks=()):
-    study = StudyConfig(scale, networks, methods=("dpsgd_pairs",), batches=(batch,))
+def runs(name, batch=1, **changes):
+    study = replace(STUDIES[name], methods=("dpsgd_pairs",), batches=(batch,), **changes)
+    study = replace(study, width=1.0, learners=16)
     study.check()
     return study.runs()
 
 
-@pytest.mark.parametrize("scale", MEBIBYTES)
-def test_the_networks_have_the_papers_sizes(scale):
+@pytest.mark.parametrize("name", MEBIBYTES)
+def test_the_networks_have_the_papers_sizes(name):
     """`catalog_test` counts the weights of each entry."""
-    sizes = [4 * CATALOG[run.network].num_parameters / 2**20 for run in runs(scale)]
-    assert sizes == pytest.approx(MEBIBYTES[scale], abs=0.01)  # the table's last digit
+    sizes = [4 * CATALOG[run.network].num_parameters / 2**20 for run in runs(name)]
+    assert sizes == pytest.approx(MEBIBYTES[name], abs=0.01)  # the table's last digit
 
 
 @pytest.mark.parametrize(
-    ("scale", "network", "batch", "images", "epochs", "rates"),
+    ("name", "network", "batch", "images", "epochs", "rates"),
     [
-        ("paper_cifar", "vgg19", 8, 50_000, 320, {0: 0.8, 159: 0.8, 161: 0.08, 241: 0.008}),
-        ("paper_imagenet", "resnet50", 32, 1_281_167, 100, {0: 0.1, 6: 3.2, 29: 3.2, 89: 0.032}),
-        ("paper_imagenet", "alexnet", 32, 1_281_167, 100, {0: 0.01, 31: 0.032, 91: 0.00032}),
+        ("cifar", "vgg19", 8, 50_000, 320, {0: 0.8, 159: 0.8, 161: 0.08, 241: 0.008}),
+        ("imagenet", "resnet50", 32, 1_281_167, 100, {0: 0.1, 6: 3.2, 29: 3.2, 89: 0.032}),
+        ("imagenet", "alexnet", 32, 1_281_167, 100, {0: 0.01, 31: 0.032, 91: 0.00032}),
     ],
 )
-def test_the_rates_by_epoch_at_a_batch_of_8192(scale, network, batch, images, epochs, rates):
-    config = runs(scale, batch, (network,))[0].config
+def test_the_rates_by_epoch_at_a_batch_of_8192(name, network, batch, images, epochs, rates):
+    base_rate = 0.01 if network == "alexnet" else 0.1  # a tenth without batch norm
+    config = runs(name, batch, networks=(network,), learning_rate=base_rate)[0].config
     assert (config.data.batch_size, config.learners.number) == (8192, 16)
     assert round(config.optimizer.steps * 8192 / images) == epochs
     assert sorted(config.learners.build().matrix()[0])[-3:] == [0, 0.5, 0.5]  # one partner
@@ -50,12 +77,10 @@ def test_the_rates_by_epoch_at_a_batch_of_8192(scale, network, batch, images, ep
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(
-    "run", [*runs("paper_cifar"), *runs("paper_imagenet")], ids=lambda run: run.network
-)
+@pytest.mark.parametrize("run", [*runs("cifar"), *runs("imagenet")], ids=lambda run: run.network)
 def test_a_learner_takes_a_step_at_full_size(run):
     config = replace(run.config, learners=replace(run.config.learners, number=1))
-    classes, side = 10 if run.study.scale == "paper_cifar" else 1000, config.data.size
+    classes, side = 10 if run.study.data == "cifar10" else 1000, config.data.size
     network, key = models.create(run.network, classes), jax.random.key(0)
     generator = np.random.default_rng(0)
     batch = {

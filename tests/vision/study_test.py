@@ -3,6 +3,9 @@
 import dataclasses
 import json
 import math
+import re
+import tarfile
+from pathlib import Path
 
 import cattrs
 import pytest
@@ -12,7 +15,6 @@ from gossamer.core.runs import metrics, run_folder
 from gossamer.vision import experiment
 from gossamer.vision import study as study
 from gossamer.vision import study_config as study_config
-from gossamer.vision.models.catalog import CATALOG
 from gossamer.vision.study_config import StudyConfig
 
 SMALL = StudyConfig(networks=("resnet18", "vgg19"), batches=(1, 16), seeds=(0, 1))
@@ -58,18 +60,12 @@ def test_the_grid_has_every_setting_once_before_seeds_repeat():
 
 
 @pytest.mark.slow
-def test_the_tasks_of_the_paper():
-    cifar = {name for name, entry in CATALOG.items() if entry.form == "cifar"}
-    of_table_6 = study_config._DEFAULT_NETWORKS["paper_cifar"]
-    assert {*study_config.CIFAR_TASKS, *of_table_6} == cifar - {"resnet34", "resnet6"}
-    assert len(study_config.CIFAR_TASKS) == len(set(of_table_6)) == 10
-    assert len(study_config.IMAGENET_TASKS) == 6
-    for scale, networks in (("cifar", 10), ("imagenet", 6)):
-        config = StudyConfig(scale=scale, methods=tuple(study_config.METHODS), batches=(1, 8, 64))
-        config.check()
-        assert len(config.runs()) == networks * 18 * 3
+def test_the_default_grid_has_the_papers_ten_networks():
+    config = StudyConfig(methods=tuple(study_config.METHODS), batches=(1, 8, 64))
+    config.check()
+    assert len(config.runs()) == 10 * 18 * 3
     assert StudyConfig(warmup=0.3).runs()[0].config.optimizer.warmup == 0.3
-    largest = StudyConfig(scale="cifar", batches=(64,)).runs()[0].config
+    largest = StudyConfig(batch_size=128, learning_rate=0.1, batches=(64,)).runs()[0].config
     assert largest.data.batch_size == 8192
     assert largest.optimizer.learning_rate == pytest.approx(6.4)
 
@@ -94,8 +90,8 @@ def test_methods_are_what_they_are_called():
 
 
 @pytest.mark.slow
-def test_a_scale_on_other_images(tmp_path, trained):
-    grid = StudyConfig(scale="small", data="fashion", methods=("dpsgd",), batches=(32,))
+def test_a_grid_of_another_batch_and_rate(tmp_path, trained):
+    grid = StudyConfig(("resnet6",), ("dpsgd",), (32,), batch_size=64, learning_rate=0.1)
     (row,) = study.run(grid, tmp_path)
     assert row[:3] == ("ResNet-6", 2048, 3.2)
     assert run_folder.read_config(tmp_path / trained[0])["data"]["name"] == "fashion"
@@ -147,6 +143,7 @@ def test_parts_share_a_grid(tmp_path, trained):
     [
         ({"methods": ()}, "`methods` must not be empty"),
         ({"batches": (0,)}, "`batches` must be at least 1"),
+        ({"steps": 0}, "`steps` must be at least 1"),
         ({"epochs": 0.0}, "`rates` and `epochs` positive"),
         ({"learners": 5}, "divisible by the number of learners, got 32 for 5"),
     ],
@@ -175,3 +172,18 @@ def test_the_command_ends_with_a_table_and_plots(tmp_path, trained, monkeypatch,
     )
     for name in ("accuracy.png", "learning_rates.png"):
         assert (folder / name).stat().st_size > 5000
+
+
+@pytest.mark.slow
+@pytest.mark.checkout
+def test_the_manuals_options_find_the_stored_runs_of_the_scale_small(tmp_path, monkeypatch, capsys):
+    root = Path(__file__).parents[2]
+    with tarfile.open(root / "benchmarks/vision/large_batches.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    page = (root / "docs/experiments/large_batches.md").read_text(encoding="utf-8")
+    (small,) = re.findall(r'SMALL="([^"]+)"', page)
+    monkeypatch.setattr(bench_study, "offer_devices", lambda config: None)  # tests have theirs
+    monkeypatch.setattr(study, "num_classes", lambda _: 10)  # without the images
+    words = f"study {small} --data cifar --diagnose --batches 1 --methods ssgd --table-only".split()
+    assert bench.main([*words, "--run", str(tmp_path / "cifar-study")]) == 0
+    assert "77.5%" in capsys.readouterr().out
