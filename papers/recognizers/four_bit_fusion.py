@@ -21,7 +21,7 @@ from ..claims import UNREAD, Claim, Control, Row
 from ..trials import Trials, by_key
 from . import fusion_data
 from .fusion_data import Scored
-from .fusion_system import BATCH_SECONDS, TAILORED, TRANSDUCER, Fusion, Steps, Systems
+from .fusion_system import BATCH_SECONDS, TRANSDUCER, Fusion, Steps, Systems
 from .speaker_intervals import over_splits, predict_power
 
 
@@ -36,24 +36,16 @@ class Plan:
     beams: tuple[int, ...] = (1, 2, 4, 8, 16)  # the claims are tested with the last
 
 
-SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, (20,)), runs=4, sample_size=12)
-FULL = Plan(
-    minutes=110,
-    # The RNN-T gets about 20 epochs in float, as that of arXiv:2108.12074 does.
-    steps=Steps(300, 4800, 1200, 200, retraining=(240, 480, 960, 1920)),
-    runs=4,
-    sample_size=16,
-    beams=(1, 4, 16),
-)
+SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, 20), runs=4, sample_size=12)
+FULL = Plan(minutes=110, steps=Steps(300, 600, 1200, 200, 120), runs=4, sample_size=16)
 CAPTION = (
     "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
-    "our small networks, without the frozen encoder. These results are of an earlier design than "
-    "the sizes below: it had one encoder layer, 900 steps in float, and 120 in 4 bits."
+    "our small networks, without the frozen encoder."
 )
 
 # We have not read which quantizers the paper has. Only a policy that quantizes nearly every weight
-# can make the whole 7.6 times smaller; `Systems` exempts the first encoder layer from it.
-POLICIES = {"float": None, "tailored": TAILORED, "naive": "int4_max"}
+# can make the whole 7.6 times smaller.
+POLICIES = {"float": None, "tailored": "int4_paper", "naive": "int4_max"}
 # From mild fusion up to about the weights of the bundled `english-transducer`. Each reward roughly
 # offsets the mean score of a label, which would otherwise cause deletions.
 CANDIDATES = (
@@ -74,7 +66,6 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures word errors as ``[run][speaker]``, and the CPU times of all beam widths."""
     sets = fusion_data.load(data, plan.minutes)
     systems = Systems(sets, plan.steps, trials)
-    convergence = systems.convergence  # first, or other trials would count its CPU time again
     fusion, beam = _tune(systems, sets.validation, plan), plan.beams[-1]
     runs = trials.seeds(plan.runs)
 
@@ -88,7 +79,6 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     cases = [(run, plan.sample_size, plan.beams, fusion) for run in runs]
     return {
         "data": sets.describe(),
-        "convergence": convergence,
         "weights": list(fusion),
         "beams": list(plan.beams),
         "scores": by_key(scores),
@@ -101,7 +91,6 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Chooses the fusion weights, and measures the scatter of (a), on the validation speakers."""
     sets = fusion_data.load(data, FULL.minutes)
     systems = Systems(sets, FULL.steps, trials)
-    convergence = systems.convergence
     fusion = _tune(systems, sets.validation, FULL)
 
     def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
@@ -111,7 +100,6 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     return {
         "scores": by_key(systems.trials.each("pilot runs", score, cases)),
         "weights": list(fusion),
-        "convergence": convergence,
         "runs": FULL.runs,
         "test_words": sets.test.count_words().tolist(),
     }
@@ -294,17 +282,15 @@ def compare(results: dict[str, Any]) -> list[Row]:
 def compare_sizes(plan: Plan) -> list[Row]:
     """Returns what is in 4 bits, and how long it trains."""
     steps = plan.steps
-    retraining = "until it converges, at most " * (len(steps.retraining) > 1)
     return [
         Row(
             "In 4 bits",
             "the RNN-T and its language models",
-            f"the same, but for a frozen encoder and the first of {TRANSDUCER.encoder_layers} "
-            "layers above it",
+            f"the same, but only {TRANSDUCER.encoder_layers} encoder layer, above a frozen encoder",
         ),
         Row("Batch of the RNN-T", UNREAD, f"at most {BATCH_SECONDS} seconds"),
         Row("Steps of the RNN-T in float", UNREAD, f"{steps.ctc + steps.transducer:,}"),
-        Row("Steps of each network in 4 bits", UNREAD, f"{retraining}{steps.retraining[-1]:,}"),
+        Row("Steps of each network in 4 bits", UNREAD, f"{steps.retraining:,}"),
     ]
 
 
