@@ -15,7 +15,7 @@ CLASSES = ("negative", "neutral", "positive")
 LENGTH = 32  # tokens; longer texts are left out
 SPLITS = ("train", "test", "val")
 _SEPARATOR = " [SEP] "
-_GENERATED = 384  # aspects of each split, if there is no folder
+_GENERATED = 384  # aspects of a split if there is no folder, unless more are needed
 
 
 class Aspect(NamedTuple):
@@ -44,7 +44,7 @@ def load_examples(folder: str | None, split: str, minimum: int, tokenizer: Any) 
     """Reads a split from an XML file of MAMS or SemEval-2014, or generates it; in random order."""
     generator = np.random.default_rng(SPLITS.index(split))
     path = Path(folder or "", f"{split}.xml")
-    found = list(_generate(_GENERATED, generator) if folder is None else _read(path))
+    found = list(_generate(max(_GENERATED, minimum), generator) if folder is None else _read(path))
     shuffled = (found[index] for index in generator.permutation(len(found)))
     examples = [x for aspect in shuffled if (x := _find_clauses(aspect, tokenizer, generator))]
     if len(examples) < minimum:

@@ -13,7 +13,7 @@ for all methods alike, so that none gains from short texts. A ranking gets these
 import dataclasses
 import functools
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -33,7 +33,8 @@ with extras.needed("language"):
 
 TOP = 10
 _FURTHER_STEPS = 2  # of the test of faithfulness
-_FURTHER_RATE = classifier.PEAK_RATE / 10
+_FURTHER_SLOWER = 10  # the peak learning rate over that of those steps
+_STEP_ROWS = 16  # texts of each of those steps, and of the step to a variant of the weights
 
 # Scores by the name of their method, [Q, N, 2]: for each query, of the aspect's clause and of
 # another clause of each training text. A method that scores whole texts has [Q, N, 1].
@@ -45,10 +46,14 @@ class Setup:
     """The sizes of a repetition."""
 
     texts: int  # to train on, a multiple of the batch size
-    layers: int = 2  # of MiniLM's six
-    epochs: int = 3
+    recipe: classifier.Recipe = dataclasses.field(default_factory=classifier.Recipe)
     variants: int = 2
     subsets: int = 12  # of the test of faithfulness
+
+    @property
+    def steps(self) -> int:
+        """The number of steps of a fine-tuning."""
+        return self.recipe.epochs * self.texts // self.recipe.batch
 
 
 class Experiment:
@@ -56,12 +61,12 @@ class Experiment:
 
     def __init__(self, setup: Setup, data: str | None, split: str, num_query_sets: int):
         self.setup = setup
-        pretrained = classifier.load_pretrained(setup.layers, 0)
+        pretrained = classifier.load_pretrained(setup.recipe, 0)
         tokenizer = pretrained.tokenizer
         self.train = aspects.load_examples(data, "train", setup.texts, tokenizer)[: setup.texts]
         queries = aspects.load_examples(data, split, num_query_sets, tokenizer)
         self.query_sets = aspects.partition(queries, num_query_sets)
-        self._training = classifier.Training(pretrained, self.train)
+        self._training = classifier.Training(setup.recipe, pretrained, self.train)
 
         twice = [example for example in self.train for _ in range(2)]
         spans = [span for example in self.train for span in (example.span, example.other_span)]
@@ -74,11 +79,25 @@ class Experiment:
         """Returns all examples as strings, by which a study recognizes its data."""
         return [repr(examples) for examples in (self.train, *self.query_sets)]
 
-    def run(self, seed: int, query_set: int, step_sizes: Sequence[float]) -> list[dict[str, Any]]:
-        """Trains with one seed; returns the measures for each step size of TracInF's variants."""
-        generator, queries = np.random.default_rng(seed), self.query_sets[query_set]
-        checkpoints = self._training.run(self.setup.epochs, generator, seed)
-        final = checkpoints[-1].state
+    def run(
+        self, step_sizes: Sequence[float], runs: Sequence[tuple[int, int]]
+    ) -> Iterator[list[dict[str, Any]]]:
+        """Yields each run's measures for each step size of TracInF's variants.
+
+        A run is a seed, and the number of its set of queries.
+        """
+        generators = {seed: np.random.default_rng(seed) for seed, _ in runs}
+        for (seed, query_set), trained in zip(runs, self._training.run(generators), strict=True):
+            yield self._explain(trained, self.query_sets[query_set], step_sizes, generators[seed])
+
+    def _explain(
+        self,
+        trained: classifier.Trained,
+        queries: Sequence[aspects.Example],
+        step_sizes: Sequence[float],
+        generator: np.random.Generator,
+    ) -> list[dict[str, Any]]:
+        final, checkpoints = trained
         model = self._training.model(final.params)
 
         texts = [query.text for query in queries]
@@ -94,9 +113,7 @@ class Experiment:
         }
         similarity = (_embed(spans) @ self._embeddings.T).reshape(len(queries), -1, 2)
         subsets, losses = self._train_further(final, texts, answers, generator)
-        variant_rows = generator.integers(
-            len(self.train), size=(self.setup.variants, classifier.BATCH_SIZE)
-        )
+        variant_rows = generator.integers(len(self.train), size=(self.setup.variants, _STEP_ROWS))
 
         strangers = shuffle_within_classes(answers, generator)
 
@@ -144,8 +161,8 @@ class Experiment:
         # TracIn masks nothing, and so needs no passes over the masked texts.
         train, queries = (x._replace(masked=x.ids) for x in (self._masked, queries))
         terms = []
-        for state, summed_rate in checkpoints:
-            model = self._training.model(state.params)
+        for params, summed_rate in checkpoints:
+            model = self._training.model(params)
             scores = language.score_spans(model, [model.params], train, queries, cosines=False)
             terms.append(summed_rate * scores.whole_texts)
         return _by_text(np.stack(terms).sum(axis=0))
@@ -173,20 +190,31 @@ class Experiment:
         self, final: TrainState, texts: list[str], answers: np.ndarray, generator: Any
     ) -> tuple[np.ndarray, np.ndarray]:
         """Returns random subsets [S, N], and the queries' losses [S, Q] after training on each."""
-        subsets, losses = np.zeros((self.setup.subsets, len(self.train))), []
-        shape = _FURTHER_STEPS, classifier.BATCH_SIZE
-        for subset in subsets:
-            state = final
-            for rows in generator.choice(len(self.train), shape, replace=False):
-                state = self._training.advance(state, rows, _FURTHER_RATE)
-                subset[rows] = 1
-            logits = bert.logits(self._training.model(state.params), texts)
+        subsets, shape = (
+            np.zeros((self.setup.subsets, len(self.train))),
+            (_FURTHER_STEPS, _STEP_ROWS),
+        )
+        batches = np.array(
+            [generator.choice(len(self.train), shape, replace=False) for _ in subsets]
+        )
+        np.put_along_axis(subsets, batches.reshape(len(subsets), -1), 1, axis=1)
+
+        rate, losses = self.setup.recipe.peak_rate / _FURTHER_SLOWER, []
+        for params in self._training.branch(final, batches, rate):
+            logits = bert.logits(self._training.model(params), texts)
             losses.append(optax.softmax_cross_entropy_with_integer_labels(logits, answers))
         return subsets, np.array(losses)
 
     @functools.cached_property
     def _embeddings(self) -> np.ndarray:
         return _embed(self._clauses)
+
+
+def time_one_step(recipe: classifier.Recipe) -> float:
+    """Returns the seconds of a step of a fine-tuning; all texts are padded to one length."""
+    pretrained = classifier.load_pretrained(recipe, 0)
+    examples = aspects.load_examples(None, "train", 1, pretrained.tokenizer)
+    return classifier.Training(recipe, pretrained, examples).time_one_step()
 
 
 def measure_agreement(scores: np.ndarray, similarity: np.ndarray) -> float:

@@ -17,8 +17,8 @@ from ...core import attribution
 from .. import claims, figures
 from ..claims import Claim, Control, Estimate, Row, over_seeds
 from ..trials import Trials, by_key
-from .classifier import BATCH_SIZE
-from .experiment import TOP, Experiment, Setup
+from .classifier import Recipe
+from .experiment import TOP, Experiment, Setup, time_one_step
 
 QUERY_SETS = 8  # into which a split is divided
 
@@ -34,6 +34,13 @@ class Plan:
 
 SHORT = Plan(Setup(texts=320), seeds=3)
 FULL = Plan(Setup(texts=1024), seeds=5)  # the fewest with a power of 80%, by the pilot
+# The authors' code has RoBERTa-large, this batch and these epochs. It trains only two layers; for
+# all layers we take a usual rate.
+_ROBERTA = Recipe("FacebookAI/roberta-large", "RoBERTa-large", 24, 20, batch=512, peak_rate=2e-5)
+SCALES = {
+    "medium": Plan(Setup(2048, Recipe(layers=6, epochs=5, batch=64, peak_rate=1e-4)), QUERY_SETS),
+    "paper": Plan(Setup(4096, _ROBERTA), QUERY_SETS),
+}
 CAPTION = "Means with 95% intervals; each gray dot is one seed."
 CHANGED_RULES = (
     "An earlier run on the test split judged (a) by the gain over random spans, which scores of "
@@ -71,7 +78,12 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     (results,) = _repeat(plan.setup, data, "test", seeds, [plan.step_size], trials)
     origin = "generated" if data is None else f"of {Path(data).absolute().name}"
     name = f"{plan.setup.texts:,} training texts and {sum(results['queries'])} queries, {origin}"
-    return {"data": name} | results
+    return {"data": name, "encoder": plan.setup.recipe.title} | results
+
+
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of all fine-tuning on one device."""
+    return plan.seeds * plan.setup.steps * time_one_step(plan.setup.recipe)
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
@@ -95,8 +107,8 @@ def _repeat(
     """Returns, for each step size, the measures of all seeds."""
     experiment = Experiment(setup, data, split, QUERY_SETS)
     study = trials.of("spans", setup, experiment.contents())
-    cases = [(seed, query_set, tuple(step_sizes)) for query_set, seed in enumerate(seeds)]
-    of_seeds = study.each("classifiers trained and explained", experiment.run, cases)
+    cases = [(tuple(step_sizes), (seed, query_set)) for query_set, seed in enumerate(seeds)]
+    of_seeds = study.each_mapped("classifiers trained and explained", experiment.run, cases)
     return [by_key(results) for results in zip(*of_seeds, strict=True)]
 
 
@@ -166,25 +178,27 @@ def compare(results: dict[str, Any]) -> list[Row]:
 
 def compare_sizes(plan: Plan) -> list[Row]:
     """Returns the classifier of the authors' code beside ours."""
-    setup = plan.setup
-    steps = setup.epochs * setup.texts // BATCH_SIZE
+    setup, recipe = plan.setup, plan.setup.recipe
     return [
         Row(
-            "Classifier", "RoBERTa-large, in the authors' code", f"{setup.layers} layers of MiniLM"
+            "Classifier",
+            "RoBERTa-large, in the authors' code",
+            f"{recipe.layers} layers of {recipe.title}",
         ),
-        Row("Batch, in texts", "512", f"{BATCH_SIZE}"),
+        Row("Batch, in texts", "512", f"{recipe.batch}"),
         Row(
             "Training",
             "20 epochs of MAMS",
-            f"{setup.epochs} epochs of {setup.texts:,} texts, {steps:,} steps",
+            f"{recipe.epochs} epochs of {setup.texts:,} texts, {setup.steps:,} steps",
         ),
     ]
 
 
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
+    encoder = results.get("encoder", Recipe.title)
     return [
-        f"Each of {len(results['accuracy'])} seeds has its own queries. MiniLM's lower layers "
+        f"Each of {len(results['accuracy'])} seeds has its own queries. {encoder}'s lower layers "
         f"learn the sentiment toward an aspect, with {np.mean(results['accuracy']):.0f}% accuracy. "
         "A text's span is the clause of its aspect.",
         "Semantic agreement is the cosine between the sentence embeddings of the query's span and "

@@ -21,7 +21,7 @@ from gossamer.papers.recognizers import (
     rnnt,
 )
 from gossamer.papers.recognizers.fusion_system import Steps
-from gossamer.papers.spans import experiment, verdicts
+from gossamer.papers.spans import classifier, experiment, verdicts
 
 MAGNETS = "2104.07937"
 RNNT = rnnt.Setup(generated_speakers=8, replicas=1, shapes=1, first_steps=2, steps=3)
@@ -37,7 +37,9 @@ MINIATURES = {
     "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
     "2110.11199": dataclasses.replace(asynchronous.SHORT, recipe=Recipe(1, 4, epoch=256)),
     "2104.11125": scalecom.Plan(40, (2, 2), 2, 2, learning_rates=(0.2,), learners=(2, 4)),
-    "2106.04753": verdicts.Plan(experiment.Setup(32, layers=1, variants=1, subsets=3), seeds=2),
+    "2106.04753": verdicts.Plan(
+        experiment.Setup(32, classifier.Recipe(layers=1), variants=1, subsets=3), seeds=2
+    ),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
     MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
 }
