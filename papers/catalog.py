@@ -22,6 +22,7 @@ class Paper(NamedTuple):
 
 _RECORDINGS = "a manifest of short English recordings, with their speakers"
 _RECORDINGS_AND_TEXT = "such a manifest, or a folder with recordings.tsv and a large text.txt"
+_RECORDINGS_AND_IMAGES = "such a manifest, or a folder with recordings.tsv and images/"
 _IMAGES = "a data set of images, or a folder with images/, text.txt and recordings.tsv"
 _ASPECTS = "a folder with train.xml, test.xml and, for the pilot, val.xml, as MAMS has them"
 
@@ -46,7 +47,7 @@ PAPERS = (
         "2112.01433",
         "Decentralized SGD adjusts its learning rate",
         "learners.self_adjusting",
-        _RECORDINGS,
+        _RECORDINGS_AND_IMAGES,
     ),
     Paper(
         "2110.11199", "Asynchronous decentralized training", "learners.asynchronous", _RECORDINGS

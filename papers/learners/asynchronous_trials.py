@@ -71,7 +71,7 @@ def name_of(arm: Arm) -> str:
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Trains every arm on each split, and simulates the slowdowns of table IV."""
-    aligned = dblstm.load(data)
+    aligned = dblstm.load(data, plan.recipe.most_pdfs)
     rates = plan.rates
     if rates is None:
         *_, tuned = _tune_arms(plan.recipe, plan.batch, aligned, trials)
@@ -103,7 +103,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
 
 def tune(recipe: Recipe, data: str | None, trials: Trials) -> dict[str, Any]:
     """Tunes each arm's rate on the validation speakers; returns the runs at the chosen rates."""
-    aligned = dblstm.load(data)
+    aligned = dblstm.load(data, recipe.most_pdfs)
     study, training, tuned = _tune_arms(recipe, LARGE, aligned, trials)
     return {
         "lockstep": {name_of(arm): runs for arm, runs in tuned.items()},
@@ -134,7 +134,7 @@ def until_stable(training: Training, arm: Arm, runs: Sequence[Run]) -> list[dict
 
     If no lower rate helps, as on data that is too hard for the network, the first attempt counts.
     """
-    results = training.in_lockstep(arm, runs)
+    results = list(training.in_lockstep(arm, runs))
     for lowerings in range(1, _ATTEMPTS):
         failed = [place for place, result in enumerate(results) if not result["converged"]]
         lowered = [runs[x]._replace(rate=runs[x].rate / RATE_FACTOR**lowerings) for x in failed]
@@ -145,16 +145,19 @@ def until_stable(training: Training, arm: Arm, runs: Sequence[Run]) -> list[dict
 
 
 def _tune_rate(training: Training, arm: Arm, splits: Sequence[int]) -> dict[str, Any]:
-    """Lowers the rate until all splits converge, and then while the first split's loss falls."""
+    """Lowers the rate until all splits converge, and then while the first split's loss falls.
 
-    @functools.cache
-    def run(rate: float) -> dict[str, Any]:
-        return by_key(training.in_lockstep(arm, [Run(split, rate) for split in splits]))
-
-    for rate, lower in itertools.pairwise(_CANDIDATE_RATES):
-        if all(run(rate)["converged"]) and run(rate)["mean"][0] < run(lower)["mean"][0]:
-            return run(rate)
-    return run(_CANDIDATE_RATES[-1])
+    An accelerator maps as many candidates as fit its memory. No later ones train after the choice.
+    """
+    runs = [Run(split, rate) for rate in _CANDIDATE_RATES for split in splits]
+    results = training.in_lockstep(arm, runs)
+    by_rate = map(by_key, itertools.batched(results, len(splits)))  # noqa: B911 (Python 3.12)
+    chosen = next(by_rate)
+    for lower in by_rate:
+        if all(chosen["converged"]) and chosen["mean"][0] < lower["mean"][0]:
+            break
+        chosen = lower
+    return chosen
 
 
 def _train_by_clocks(

@@ -26,7 +26,7 @@ from ..recognizers import dblstm
 from ..recognizers.fusion_data import MANIFEST, TEXT
 from ..trials import Trials
 from . import tasks, tuning
-from .tasks import Rows, Task, TaskModel
+from .tasks import IMAGES, CatalogNetwork, Rows, Task, TaskModel
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,6 +39,7 @@ class Plan:
     speech_seeds: int
     learning_rates: tuple[float, ...] = (0.05, 0.2, 0.8)
     learners: tuple[int, ...] = (8, 32, 64)  # the first has the usual batch
+    network: CatalogNetwork | None = None  # of the images, in place of the perceptron
 
     @property
     def other_seeds(self) -> dict[str, int]:
@@ -51,6 +52,15 @@ SHORT = Plan(steps=6_500, image_seeds=(3, 3, 3), text_seeds=3, speech_seeds=3)
 # By the means and the scatter of five other seeds, these decide each claim on accuracy with a power
 # of at least 88%.
 FULL = Plan(steps=40_000, image_seeds=(20, 15, 5), text_seeds=15, speech_seeds=5)
+# The full plan has the paper's learners and batches already. Its abstract names no network, so
+# these are our choice.
+SCALES = {
+    name: dataclasses.replace(FULL, image_seeds=(5, 5, 5), network=network)
+    for name, network in {
+        "medium": CatalogNetwork("resnet18", width=0.25),
+        "paper": CatalogNetwork("resnet34"),
+    }.items()
+}
 CAPTION = (
     "Traffic: bytes sent per replica and step, for a million weights at a compression ratio of 65. "
     "Similarity: top-k overlap during training; the line marks independent noise. "
@@ -71,7 +81,6 @@ CHANGED_RULES = (
 ROWS = 32  # of a learner's batch
 DENSE, RATES = 1, (65, 400)
 LEAST_SENDS = 100  # of an element, on average; in a shorter run a loss may only be a delay
-IMAGES = "images"  # the subfolder of a data folder
 PILOT_SEEDS = 3
 BAR = 0.5  # points of accuracy: the loss that we call significant
 
@@ -168,7 +177,7 @@ def agreement(residuals: Any, rate: int) -> jax.Array:
     leaders = jnp.arange(len(jax.tree.leaves(residuals)[0]))  # at step i learner i leads
 
     def of_learner(residual: Any) -> jax.Array:
-        return 1 - jax.vmap(lambda step: hamming_distance(residual, rate, step))(leaders).mean()
+        return 1 - jax.lax.map(lambda step: hamming_distance(residual, rate, step), leaders).mean()
 
     return jax.vmap(of_learner, axis_name="learner")(residuals)[0]  # all learners find the same
 
@@ -188,8 +197,9 @@ def agreement_of_noise(network: TaskModel, num_learners: int, seeds: range) -> d
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures, for each setting and rate, the chosen learning rate and each seed's accuracy."""
-    has_all = _has_all_tasks(data)
-    images, name = tasks.images(str(Path(data) / IMAGES) if data and has_all else data)
+    has_all = tasks.has_parts(data, TEXT, MANIFEST)
+    folder = str(Path(data) / IMAGES) if data and has_all else data
+    images, name = tasks.images(folder, plan.network)
     others, other_names = _load_text_and_speech(data)
     usual, seeds = plan.learners[0], trials.seeds(plan.image_seeds[0])
     results: dict[str, Any] = {
@@ -200,6 +210,8 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
         "overhead": _count_overhead(),
         "noise": agreement_of_noise(images.network, usual, seeds),
     }
+    if plan.network:
+        results["network"] = plan.network.title
     for number, num_seeds in zip(plan.learners, plan.image_seeds, strict=True):
         setting = f"images, {number}"
         results[setting] = _compare_rates(plan, setting, images, number, num_seeds, trials)
@@ -209,6 +221,18 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     learning_rate = results[f"images, {usual}"][str(RATES[0])]["learning_rate"]
     results["course"] = follow_agreement(images, usual, learning_rate, seeds)
     return results
+
+
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of a scale's training on images; the perceptrons take minutes."""
+    assert plan.network is not None
+    # Each method tunes its rate with the first seed, and repeats with the others.
+    rows = sum(
+        (len(plan.learning_rates) + seeds - 1) * number * ROWS
+        for number, seeds in zip(plan.learners, plan.image_seeds, strict=True)
+    )
+    usual = plan.learners[0] * ROWS
+    return (1 + len(RATES)) * plan.steps * rows / usual * plan.network.time_gradient(usual, 1)
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
@@ -222,22 +246,10 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     }
 
 
-def _has_all_tasks(data: str | None) -> bool:
-    """Tells a folder with images, text and recordings from a data set of images alone."""
-    if data is None or not any((Path(data) / name).exists() for name in (MANIFEST, TEXT)):
-        return False
-    for name in IMAGES, MANIFEST, TEXT:
-        if not (Path(data) / name).exists():
-            raise ValueError(
-                f"{data} has no {name}; the folder needs {IMAGES}/, {TEXT} and {MANIFEST}."
-            )
-    return True
-
-
 def _load_text_and_speech(data: str | None) -> tuple[dict[str, Task], str]:
     """Returns both tasks, and the names of their data."""
     text, manifest, text_name = None, None, "the telephone prompts' texts"
-    if data and _has_all_tasks(data):
+    if data and tasks.has_parts(data, TEXT, MANIFEST):
         text, manifest = read_text(Path(data) / TEXT), str(Path(data) / MANIFEST)
     characters, aligned = tasks.characters(text), dblstm.load(manifest)
     if text is not None:
@@ -399,7 +411,8 @@ def compare(results: dict[str, Any]) -> list[Row]:
         ("text", "language", 400),
         ("speech", "speech", 400),
     ):
-        quantity = f"Accuracy that an MLP loses at {rate}x: {name}"
+        network = results.get("network", "an MLP") if "images" in setting else "an MLP"
+        quantity = f"Accuracy that {network} loses at {rate}x: {name}"
         rows.append(Row(quantity, "not significant", accuracy_lost(setting, rate)))
     return rows
 
@@ -407,8 +420,9 @@ def compare(results: dict[str, Any]) -> list[Row]:
 def compare_sizes(plan: Plan) -> list[Row]:
     """Returns the abstract's replicas and batches beside ours."""
     usual, *_, most = plan.learners
+    of_images = f"{plan.network.title} for images, and " if plan.network else ""
     return [
-        Row("Networks", UNREAD, "MLPs with about 3,000 weights"),
+        Row("Networks", UNREAD, f"{of_images}MLPs with about 3,000 weights"),
         Row("Replicas", "up to 64", f"{usual} to {most}"),
         Row("Batch", "up to 8 to 12 times the usual", f"{usual * ROWS:,} to {most * ROWS:,}"),
         Row("Steps", UNREAD, f"{plan.steps:,}"),

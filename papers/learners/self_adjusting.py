@@ -19,11 +19,13 @@ from .self_adjusting_trials import (
     EVERY,
     METHODS,
     RATE_FACTOR,
+    LargeCnn,
     Plan,
     smoothing,
 )
 from .self_adjusting_trials import estimate_seconds as estimate_seconds
 from .self_adjusting_trials import measure as measure
+from .tasks import CatalogNetwork
 from .workers import EPOCHS, SIZES, Recipe
 
 _GUESSED_LIMITS = {"MLP": 1.26, "CNN": 1.0, "DBLSTM": 3.17}
@@ -32,8 +34,19 @@ _PILOT_LIMITS = _GUESSED_LIMITS | {"DBLSTM": 2.52}
 FULL = Plan(Recipe(2, 24, epoch=2560), 400, _PILOT_LIMITS, splits=16, seeds_per_split=1)
 SHORT = Plan(Recipe(1, 16, epoch=2560), 200, _PILOT_LIMITS, splits=4, seeds_per_split=1)
 PILOT = dataclasses.replace(FULL, first_rates=_GUESSED_LIMITS, splits=4, seeds_per_split=2)
+_LARGE_CNNS = {
+    "medium": LargeCnn(CatalogNetwork("senet18", width=0.25), batch=2048, epochs=40),
+    "paper": LargeCnn(CatalogNetwork("senet18"), batch=8192, epochs=320),  # table 1
+}
 SCALES = {
-    name: dataclasses.replace(FULL, recipe=recipe, batch=batch, splits=8)
+    name: dataclasses.replace(
+        FULL,
+        recipe=recipe,
+        batch=batch,
+        splits=8,
+        cnn=_LARGE_CNNS[name],
+        first_rates=_PILOT_LIMITS | {"CNN": _LARGE_CNNS[name].rate},
+    )
     for name, (recipe, batch) in SIZES.items()
 }
 CAPTION = (
@@ -191,20 +204,20 @@ def compare_sizes(plan: Plan) -> list[Row]:
     """Returns the paper's batches and training beside ours."""
     recipe = plan.recipe
 
-    def ours(network: str, steps: int) -> str:
+    def ours(network: str, steps: int, batch: int | None = None) -> str:
         arm = ARMS[network]
-        batch = plan.batch if network == "DBLSTM" else arm.batch
-        return f"{arm.workers} x {batch // arm.workers}, {steps:,} steps"
+        return f"{arm.workers} x {(batch or arm.batch) // arm.workers}, {steps:,} steps"
 
+    cnn = ours("CNN", plan.cnn.steps, plan.cnn.batch) if plan.cnn else ours("CNN", plan.steps)
     dblstm_steps = EPOCHS * (recipe.epoch // plan.batch)
     # The paper counts its epochs: 320 of 50,000 images, and 20 of 4 million segments.
     return [
         Row("MLP: workers x images", "5 x 400", ours("MLP", plan.steps)),
-        Row("CNNs: workers x images", "up to 16 x 512, about 2,000 steps", ours("CNN", plan.steps)),
+        Row("CNNs: workers x images", "up to 16 x 512, about 2,000 steps", cnn),
         Row(
             "DBLSTM: workers x segments",
             "up to 16 x 512, about 10,000 steps on 300 hours",
-            ours("DBLSTM", dblstm_steps),
+            ours("DBLSTM", dblstm_steps, plan.batch),
         ),
         Row("DBLSTM: layers x cells per direction", "6 x 512", f"{recipe.layers} x {recipe.cells}"),
     ]
@@ -213,11 +226,12 @@ def compare_sizes(plan: Plan) -> list[Row]:
 def describe(results: dict[str, Any]) -> list[str]:
     """Says how the test was made."""
     recipe, count = results["recipe"], len(results["stable"]["DBLSTM"]["SSGD"])
-    if recipe == dataclasses.asdict(FULL.recipe) and count < FULL.splits:
+    if Recipe(**recipe) == FULL.recipe and count < FULL.splits:
         count = f"{count} of the {FULL.splits} planned"
     gaussian = over_seeds(results["diagnoses"]["DPSGD"]["gaussian"]).describe("", 2)
+    cnn = results.get("cnn", "a two-layer CNN")
     return [
-        "As in the paper, the MLP's workers all average. Those of a two-layer CNN and of the "
+        f"As in the paper, the MLP's workers all average. Those of {cnn} and of the "
         "DBLSTM average in random pairs. "
         f"There are {count} repetitions, each with a new seed and split of the speakers.",
         "A run is stable if its final training loss is below 2/3 of a uniform guess's loss. Each "

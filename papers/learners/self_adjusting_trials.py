@@ -1,14 +1,16 @@
 """What the test of arXiv:2112.01433 measures: stable learning rates, and DPSGD's effective rate.
 
-Three networks train by plain SGD with large batches, synchronously (SSGD) and with gossip (DPSGD).
+Three networks train by SGD with large batches, synchronously (SSGD) and with gossip (DPSGD).
 Both methods get the same initial weights, batches and schedule. As in the paper, the MLP has five
-workers that all average, and the CNN and the DBLSTM have 16 that average in random pairs.
+workers that all average, and the CNN and the DBLSTM have 16 that average in random pairs. Only
+the CNN of a scale has momentum and weight decay.
 """
 
 import dataclasses
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import jax
@@ -20,9 +22,10 @@ from ... import average, parallelize, replicate
 from ...core.training import landscape
 from ..mapped_runs import map_runs
 from ..recognizers import dblstm
+from ..recognizers.fusion_data import MANIFEST
 from ..trials import Trials, by_key, by_setting
 from . import tasks, workers
-from .tasks import Rows, Task
+from .tasks import IMAGES, CatalogNetwork, Rows, Task
 from .workers import Arm, Recipe, Run, Training
 
 METHODS = ("SSGD", "DPSGD")
@@ -38,6 +41,52 @@ EVERY = 10  # steps over which a stored effective rate is averaged
 _LONGEST_SEARCH = 12  # steps of `RATE_FACTOR`, up or down from the first rate
 _RATES_TRIED = 4  # by a search whose limit lies within a factor of two of its first rate
 _PILOT_SEEDS = 500  # are added to a pilot's seeds of images, so that no test has them
+_MOST_SCORED = 8192  # training rows, whose loss decides whether a run has converged
+
+
+class Sgd(NamedTuple):
+    """An optimizer, but for its peak learning rate."""
+
+    warmup: int = 1  # steps
+    momentum: float | None = None
+    weight_decay: float = 0.0
+    drops: tuple[int, ...] = ()  # steps at which the rate is divided by ten
+
+    def at(self, rate: Any) -> optax.GradientTransformation:
+        """Returns the optimizer with a peak learning rate."""
+        decay = optax.piecewise_constant_schedule(1.0, dict.fromkeys(self.drops, 0.1))
+
+        def schedule(step: Any) -> jax.Array:
+            return rate * jnp.minimum(1.0, (step + 1) / self.warmup) * decay(step)
+
+        sgd = optax.sgd(schedule, self.momentum)
+        if not self.weight_decay:
+            return sgd
+        return optax.chain(optax.add_decayed_weights(self.weight_decay), sgd)
+
+
+@dataclasses.dataclass(frozen=True)
+class LargeCnn:
+    """A network in place of the two-layer CNN, with the paper's recipe for CIFAR-10 (section 4)."""
+
+    network: CatalogNetwork
+    batch: int
+    epochs: int  # of CIFAR-10's 50,000 images, whatever the data
+
+    @property
+    def steps(self) -> int:
+        """The number of steps."""
+        return self.epochs * 50_000 // self.batch
+
+    @property
+    def rate(self) -> float:
+        """The paper's learning rate, which grows with the batch from 1,024 on (table 1)."""
+        return 0.1 * max(self.batch / 1024, 1)
+
+    @property
+    def sgd(self) -> Sgd:
+        """The optimizer; the paper names no warmup."""
+        return Sgd(momentum=0.9, weight_decay=5e-4, drops=(self.steps // 2, 3 * self.steps // 4))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -50,10 +99,11 @@ class Plan:
     splits: int  # of the speakers, and seeds of the MLP's diagnoses
     seeds_per_split: int  # of the MLP and the CNN, which are cheaper
     batch: int = ARMS["DBLSTM"].batch  # of the DBLSTM
+    cnn: LargeCnn | None = None
 
 
-class _Small(NamedTuple):
-    """A small network on images, with its way to train."""
+class _OnImages(NamedTuple):
+    """A network on images, with its way to train."""
 
     task: Task
     arm: Arm
@@ -64,11 +114,15 @@ def measure(
     plan: Plan, data: str | None, trials: Trials, *, is_pilot: bool = False
 ) -> dict[str, Any]:
     """Measures ``["stable"][network][method]`` and ``["diagnoses"][method]``, for each seed."""
-    aligned, digits = dblstm.load(data), tasks.digits()
-    images, images_name = tasks.images(None)
-    images = images._replace(network=tasks.Convolutional(images.classes))
+    manifest, folder = data, None
+    if data and tasks.has_parts(data, MANIFEST):
+        manifest, folder = str(Path(data) / MANIFEST), str(Path(data) / IMAGES)
+    aligned, digits = dblstm.load(manifest, plan.recipe.most_pdfs), tasks.digits()
+    images, images_name = tasks.images(folder, plan.cnn.network if plan.cnn else None)
+    if not plan.cnn:
+        images = images._replace(network=tasks.Convolutional(images.classes))
     contents = *aligned.speakers.contents(), *digits.contents(), *images.contents()
-    sizes = plan.recipe, plan.batch, plan.steps
+    sizes = plan.recipe, plan.batch, plan.steps, plan.cnn
     study = trials.of("dpsgd", (*sizes, plan.first_rates, is_pilot), contents)
     offset = _PILOT_SEEDS if is_pilot else 0
 
@@ -79,7 +133,11 @@ def measure(
         if name == "DBLSTM":
             results = training.in_lockstep(arm._replace(batch=plan.batch), runs)
             return [result["converged"] for result in results]
-        return _converge(_Small(digits if name == "MLP" else images, arm, plan.steps), runs)
+        if name == "CNN" and plan.cnn:
+            job = _OnImages(images, arm._replace(batch=plan.cnn.batch), plan.cnn.steps)
+            return _converge(job, plan.cnn.sgd, runs)
+        job = _OnImages(digits if name == "MLP" else images, arm, plan.steps)
+        return _converge(job, Sgd(warmup=plan.steps // 5), runs)
 
     def search(name: str, seeds: Sequence[int]) -> list[dict[str, float]]:
         # Each seed shifts the grid, so that its rounding averages out.
@@ -89,7 +147,7 @@ def measure(
         return [dict(zip(METHODS, pair, strict=True)) for pair in zip(*limits, strict=True)]
 
     def diagnose(method: str, seeds: Sequence[int]) -> list[dict[str, Any]]:
-        return _diagnose(_Small(digits, _arm_of("MLP", method), 2 * plan.steps), seeds)
+        return _diagnose(_OnImages(digits, _arm_of("MLP", method), 2 * plan.steps), seeds)
 
     splits = study.seeds(plan.splits)
     seeds = [seed + offset for seed in study.seeds(plan.splits * plan.seeds_per_split)]
@@ -102,15 +160,18 @@ def measure(
     return {
         "data": f"{aligned.speakers.name}; {images_name}; scikit-learn's digits",
         "recipe": dataclasses.asdict(plan.recipe),
+        **({"cnn": plan.cnn.network.title} if plan.cnn else {}),
         "stable": {name: by_key(found) for name, found in searches.items()},
         "diagnoses": by_setting(METHODS, diagnoses),
     }
 
 
 def estimate_seconds(plan: Plan) -> float:
-    """Estimates the time of the DBLSTM's training on one device; the rest takes minutes."""
-    runs = plan.splits * len(METHODS) * _RATES_TRIED
-    return runs * workers.estimate_seconds(plan.recipe, plan.batch)
+    """Estimates the time of a scale's training on one device; the MLP takes minutes."""
+    assert plan.cnn is not None
+    cnn = plan.cnn.steps * plan.cnn.network.time_gradient(plan.cnn.batch, ARMS["CNN"].workers)
+    of_split = workers.estimate_seconds(plan.recipe, plan.batch) + plan.seeds_per_split * cnn
+    return plan.splits * len(METHODS) * _RATES_TRIED * of_split
 
 
 def _arm_of(network: str, method: str) -> Arm:
@@ -146,7 +207,7 @@ def find_highest_stable(
 
 
 def _train(
-    run: Any, rows: Rows, *, network: Any, arm: Arm, warmup: int, diagnoses: bool = False
+    run: Any, rows: Rows, *, network: Any, arm: Arm, sgd: Sgd, diagnoses: bool = False
 ) -> tuple[Any, Any]:
     """Trains a run: a key, a rate, and the numbers of its rows ``[steps, workers, rows]``.
 
@@ -154,8 +215,7 @@ def _train(
     """
     key, rate, order = run
     gradient = jax.grad(functools.partial(tasks.loss, network))
-    sgd = optax.sgd(lambda step: rate * jnp.minimum(1.0, (step + 1) / warmup))
-    optimizer = workers.make_optimizer(arm.scheme, sgd, arm.workers)
+    optimizer = workers.make_optimizer(arm.scheme, sgd.at(rate), arm.workers)
 
     def step(carry: Any, chosen: Any) -> tuple[Any, Any]:
         true = gradient(average(carry[0]), rows) if diagnoses else None
@@ -176,11 +236,11 @@ def _train(
 
 
 def _train_each(
-    small: _Small, runs: Sequence[Run], *, stop: int | None = None, **options: Any
+    job: _OnImages, runs: Sequence[Run], *, stop: int | None = None, **options: Any
 ) -> Iterator[tuple[Any, Any]]:
     """Yields what `_train` returns for each run, whose split is its seed; `stop` ends it early."""
-    network, rows, arm = small.task.network, small.task.train, small.arm
-    shape = small.steps, arm.workers, arm.batch // arm.workers
+    network, rows, arm = job.task.network, job.task.train, job.arm
+    shape = job.steps, arm.workers, arm.batch // arm.workers
 
     def prepare(run: Run) -> Any:
         order = np.random.default_rng(run.split).integers(len(rows.y), size=shape)
@@ -191,19 +251,19 @@ def _train_each(
     )
 
 
-def _converge(small: _Small, runs: Sequence[Run]) -> list[bool]:
-    network, rows = small.task.network, small.task.train
-    trained = _train_each(small, runs, warmup=small.steps // 5)
+def _converge(job: _OnImages, sgd: Sgd, runs: Sequence[Run]) -> list[bool]:
+    network, rows = job.task.network, job.task.train.take(slice(_MOST_SCORED))
+    trained = _train_each(job, runs, sgd=sgd)
     losses = [tasks.loss(network, jax.jit(average)(params), rows) for params, _ in trained]
-    return [workers.has_converged(float(loss), small.task.classes) for loss in losses]
+    return [workers.has_converged(float(loss), job.task.classes) for loss in losses]
 
 
-def _diagnose(small: _Small, seeds: Sequence[int]) -> list[dict[str, Any]]:
+def _diagnose(job: _OnImages, seeds: Sequence[int]) -> list[dict[str, Any]]:
     """Measures the effective rate without a warm-up, and the smoothing early in training."""
-    network, rows = small.task.network, small.task.train
+    network, rows = job.task.network, job.task.train
     runs = [Run(seed, DIAGNOSED_RATE) for seed in seeds]
-    whole = _train_each(small, runs, warmup=1, diagnoses=True)
-    beginnings = _train_each(small, runs, warmup=1, stop=small.steps // 20)
+    whole = _train_each(job, runs, sgd=Sgd(), diagnoses=True)
+    beginnings = _train_each(job, runs, sgd=Sgd(), stop=job.steps // 20)
     results = []
     for seed, (_, effective), (early, _) in zip(seeds, whole, beginnings, strict=True):
         rates = np.reshape(effective, (-1, EVERY)).mean(axis=1)

@@ -1,9 +1,11 @@
-"""Small networks with their rows: images, text and speech, for thousands of steps a minute."""
+"""Networks with their rows of images, text and speech; the small ones take a step in a moment."""
 
 import dataclasses
+import functools
 import itertools
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 import jax
@@ -14,12 +16,18 @@ import PIL.Image
 
 from ... import speech, vision
 from ...core.guards import extras
+from ...vision import augmentation
+from ...vision.models.catalog import CATALOG
 from ..recognizers import dblstm
+from ..timing import time_step
 
 with extras.needed("datasets"):
     import sklearn.datasets
 
 SIDE = 10  # pixels, to which images are shrunk
+IMAGES = "images"  # the subfolder of a data folder
+CIFAR_SIDE = 32  # pixels of the images of a `CatalogNetwork`
+_TIMED_ON_A_CPU = 16  # images
 _CONTEXT = 4  # characters from which the next one is predicted
 _LEAST_WORDS = 100
 _MOST_CHARACTERS = 800_000  # of a text; its test rows then resolve a tenth of a point
@@ -109,6 +117,42 @@ class Convolutional:
         return x.reshape(len(x), -1) @ kernel + bias
 
 
+@dataclasses.dataclass(frozen=True)
+class CatalogNetwork:
+    """A CIFAR network of `vision.create`. Batch norm always takes the statistics of its rows."""
+
+    name: str
+    width: float = 1.0
+    classes: int = 10
+
+    @property
+    def title(self) -> str:
+        """The network's name in the literature, with its width."""
+        return CATALOG[self.name].title + f" of width {self.width:g}" * (self.width != 1)
+
+    def init(self, key: jax.Array) -> Any:
+        """Draws random parameters."""
+        return self._module().init(key, jnp.zeros((1, CIFAR_SIDE, CIFAR_SIDE, 3)))["params"]
+
+    def apply(self, params: Any, x: jax.Array) -> jax.Array:
+        """Maps ``[rows, CIFAR_SIDE, CIFAR_SIDE, 3] -> [rows, classes]``."""
+        return self._module().apply({"params": params}, x, train=True, mutable=["batch_stats"])[0]
+
+    def time_gradient(self, batch: int, num_workers: int) -> float:
+        """Returns the seconds that one device takes for the gradients of a batch."""
+        params = jax.jit(self.init)(jax.random.key(0))
+        gradient = jax.jit(jax.grad(functools.partial(loss, self)))
+
+        def prepare(rows: int) -> Any:
+            images = jax.random.normal(jax.random.key(0), (rows, CIFAR_SIDE, CIFAR_SIDE, 3))
+            return functools.partial(gradient, params, Rows(images, jnp.zeros(rows, int)))
+
+        return num_workers * time_step(prepare, batch // num_workers, _TIMED_ON_A_CPU)
+
+    def _module(self) -> Any:
+        return vision.create(self.name, self.classes, width=self.width)
+
+
 @jax.jit(static_argnums=0)
 def loss(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
     """Returns the mean cross-entropy."""
@@ -122,12 +166,28 @@ def accuracy(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
     return 100 * jnp.mean(network.apply(params, rows.x).argmax(-1) == rows.y)
 
 
-def images(name: str | None) -> tuple[Task, str]:
-    """Returns a perceptron's task on shrunk gray images, bundled by default, and their name."""
+def has_parts(data: str | None, *names: str) -> bool:
+    """Tells whether `--data` is a folder with `IMAGES` and some files, or a single data set."""
+    if data is None or not any((Path(data) / name).exists() for name in names):
+        return False
+    for name in IMAGES, *names:
+        if not (Path(data) / name).exists():
+            raise ValueError(
+                f"{data} has no {name}; the folder needs {IMAGES}/ and {' and '.join(names)}."
+            )
+    return True
+
+
+def images(name: str | None, network: CatalogNetwork | None = None) -> tuple[Task, str]:
+    """Returns a task on images, bundled by default, and their name.
+
+    Without a `network`, a perceptron gets them shrunk and in gray.
+    """
     data = vision.open_data(name or "fashion")
+    side, convert = (CIFAR_SIDE, _as_in_cifar) if network else (SIDE, _shrink)
 
     def read(split: Any) -> Rows:
-        pixels = [_shrink(split.read(number)) for number in range(len(split))]
+        pixels = [convert(split.read(number)) for number in range(len(split))]
         return Rows(np.array(pixels, np.float32), split.labels.astype(np.int32))
 
     train, test = read(data.train), read(data.test)
@@ -139,8 +199,12 @@ def images(name: str | None) -> tuple[Task, str]:
     order = np.random.default_rng(0).permutation(len(train.y))
     dev, train = (train.take(part) for part in np.split(order, [len(order) // 6]))
     classes = len(data.class_names)
-    task = Task(Perceptron((SIDE * SIDE, 24, classes)), train, dev, test, classes)
-    return task, f"{data.attribution or data.name}: {len(train.y):,} images of {SIDE} x {SIDE}"
+    if network:
+        model = dataclasses.replace(network, classes=classes)
+    else:
+        model = Perceptron((SIDE * SIDE, 24, classes))
+    task = Task(model, train, dev, test, classes)
+    return task, f"{data.attribution or data.name}: {len(train.y):,} images of {side} x {side}"
 
 
 def digits() -> Task:
@@ -185,6 +249,11 @@ def _split(rows: Rows) -> tuple[Rows, Rows, Rows]:
     number = len(rows.y)
     train, dev, test = np.split(np.arange(number), [6 * number // 8, 7 * number // 8])
     return rows.take(train), rows.take(dev), rows.take(test)
+
+
+def _as_in_cifar(pixels: np.ndarray) -> np.ndarray:
+    """Scales the middle of ``[height, width, channels]`` to ``[CIFAR_SIDE, CIFAR_SIDE, 3]``."""
+    return augmentation.fill(pixels, CIFAR_SIDE)
 
 
 def _shrink(pixels: np.ndarray) -> np.ndarray:

@@ -11,8 +11,7 @@ Equally fast workers take that step in lockstep, as an optax transform. For work
 import dataclasses
 import functools
 import math
-import timeit
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -24,10 +23,10 @@ from ... import average, delay_by_one, dpsgd, parallelize, replicate, speech, to
 from ...core import asynchrony, gossip
 from ...core.asynchrony import schemes, stragglers
 from ...core.training.step import gradient_in_parts
-from .. import mapped_runs
 from ..mapped_runs import map_runs
 from ..recognizers import dblstm
-from ..recognizers.dblstm import NO_TARGET, SEGMENT, AlignedSpeech, Frames
+from ..recognizers.dblstm import NO_TARGET, SEGMENT, AlignedSpeech
+from ..timing import time_step
 
 EPOCHS, WARMUP_EPOCHS = 16, 10  # section IV-C of arXiv:2110.11199
 ATC = ", ATC"  # ends the name of a scheme that averages after the update; the papers average before
@@ -40,7 +39,6 @@ _TOPOLOGIES = {
     "random pairs": functools.partial(topology.random_matching, seed=0),
     "complete": topology.complete,
 }
-_FEATURES = 40  # the log-mel energies; their deltas would double the cost of a step
 _SCORED_AT_ONCE = 256  # segments; the loss after each epoch is that of one such sample
 # Segments of all workers. With 8,192 at once, 64 workers of the papers' size need 69 GB, more than
 # JAX allocates of an H100.
@@ -56,13 +54,16 @@ class Recipe:
     layers: int
     cells: int  # of each direction
     epoch: int  # segments
+    bottleneck: int | None = None  # of the layer before the output; by default as many as `cells`
+    features: int = 40  # the log-mel energies; their deltas would double a small network's cost
+    most_pdfs: int = dblstm.NUM_PDFS
 
 
-# The recipe and the large batch of each `--scale`. "paper" has the LSTM layers and the batch of
-# both papers, but a hundredth of the steps of arXiv:2110.11199.
+# The recipe and the large batch of each `--scale`. "paper" has the network and the batch of both
+# papers, but a hundredth of the steps of arXiv:2110.11199.
 SIZES = {
-    "medium": (Recipe(3, 128, epoch=64 * 2048), 2048),
-    "paper": (Recipe(6, 512, epoch=40 * 8192), 8192),
+    "medium": (Recipe(3, 128, 64 * 2048, features=dblstm.FEATURES, most_pdfs=1000), 2048),
+    "paper": (Recipe(6, 512, 40 * 8192, 256, dblstm.FEATURES, dblstm.PAPERS_PDFS), 8192),
 }
 
 
@@ -131,21 +132,22 @@ def has_converged(loss: float, num_classes: int) -> bool:
 
 def make_model(recipe: Recipe, num_pdfs: int) -> Any:
     """Returns the DBLSTM of a recipe."""
-    config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.0)
+    bottleneck = recipe.bottleneck or recipe.cells
+    config = speech.AcousticModelConfig(recipe.layers, recipe.cells, bottleneck, dropout=0.0)
     return speech.AcousticModel(config, num_pdfs)
 
 
 def estimate_seconds(recipe: Recipe, batch: int) -> float:
     """Estimates the duration of one run on one device, by timing a gradient."""
-    # A CPU is as fast for each segment of a small batch, which it has the memory for.
-    timed = min(batch, _MICROBATCH if mapped_runs.has_accelerator() else _TIMED_ON_A_CPU)
-    model = make_model(recipe, dblstm.NUM_PDFS)
-    frames = jnp.ones((SEGMENT, _FEATURES)), jnp.zeros(SEGMENT, int)
-    arguments = frames, jnp.arange(SEGMENT), _init(model, jax.random.key(0)), jnp.zeros(timed, int)
+    model = make_model(recipe, recipe.most_pdfs)
+    frames = jnp.ones((SEGMENT, recipe.features)), jnp.zeros(SEGMENT, int)
+    arguments = frames, jnp.arange(SEGMENT), _init(model, recipe.features, jax.random.key(0))
     gradient = jax.jit(functools.partial(_gradient, model))
-    # The first call compiles, and is never the fastest.
-    seconds = timeit.repeat(lambda: jax.block_until_ready(gradient(*arguments)), number=1, repeat=3)
-    return min(seconds) * EPOCHS * recipe.epoch / timed
+
+    def prepare(segments: int) -> Any:
+        return functools.partial(gradient, *arguments, jnp.zeros(segments, int))
+
+    return EPOCHS * (recipe.epoch // batch) * time_step(prepare, batch, _TIMED_ON_A_CPU)
 
 
 class Training:
@@ -162,10 +164,13 @@ class Training:
 
     @functools.cached_property
     def _frames(self) -> tuple[jax.Array, jax.Array]:
-        return self._data.on_device(_FEATURES)
+        return self._data.on_device(self.recipe.features)
 
-    def in_lockstep(self, arm: Arm, runs: Sequence[Run]) -> list[dict[str, Any]]:
-        """Returns each run's `score`, its "rate", and a sample's loss by epoch as the "curve"."""
+    def in_lockstep(self, arm: Arm, runs: Sequence[Run]) -> Iterator[dict[str, Any]]:
+        """Yields each run's `score`, its "rate", and a sample's loss by epoch as the "curve".
+
+        A run trains only when its result is asked for, or that of a run that is mapped with it.
+        """
         steps = self.recipe.epoch // arm.batch
         shares = np.asarray(schedule(np.arange(EPOCHS * steps) / steps), np.float32)
         shape = EPOCHS, steps, arm.workers, arm.batch // arm.workers
@@ -179,11 +184,9 @@ class Training:
 
         options = {"model": self.model, "scheme": arm.scheme}
         trained = map_runs(train_in_lockstep, map(prepare, runs), self._frames, **options)
-        return [
-            self.score(weights, run.split)
-            | {"curve": np.float64(curve).round(3), "rate": round(run.rate, 2)}
-            for run, (weights, curve) in zip(runs, trained, strict=True)
-        ]
+        for run, (weights, curve) in zip(runs, trained, strict=True):
+            course = {"curve": np.float64(curve).round(3), "rate": round(run.rate, 2)}
+            yield self.score(weights, run.split) | course
 
     def by_clocks(
         self, clocks: Clocks, batch: int, runs: Sequence[Run], steps: int
@@ -212,12 +215,12 @@ class Training:
         Whether the run has "converged" is decided on training data.
         """
         split = self.split(number)
-        frames = _without_deltas(self._data.frames_of(split.test_indices))
+        frames = self._data.frames_of(split.test_indices)
         missing = -len(frames.targets) % (_SCORED_AT_ONCE * SEGMENT)
-        features = np.pad(frames.features, ((0, missing), (0, 0)))
+        features = np.pad(frames.features[:, : self.recipe.features], ((0, missing), (0, 0)))
         targets = np.pad(frames.targets, (0, missing), constant_values=NO_TARGET)
-        shape = -1, _SCORED_AT_ONCE, SEGMENT
-        batches = zip(features.reshape(*shape, _FEATURES), targets.reshape(shape), strict=True)
+        targets = targets.reshape(-1, _SCORED_AT_ONCE, SEGMENT)
+        batches = zip(features.reshape(*targets.shape, -1), targets, strict=True)
         losses = np.ravel([_losses(self.model, weights, *batch) for batch in batches])
         losses = losses[: len(frames.targets)]
         uniform = np.log(self.model.num_pdfs) * (frames.targets != NO_TARGET)
@@ -232,7 +235,7 @@ class Training:
         }
 
     def _start(self, number: int) -> Any:
-        return _init(self.model, jax.random.key(number))
+        return _init(self.model, self.recipe.features, jax.random.key(number))
 
     def _sample(self, indices: np.ndarray) -> tuple[Any, Any]:
         draws = self._data.draw(indices, np.random.default_rng(0), _SCORED_AT_ONCE)
@@ -293,13 +296,9 @@ def _train_by_clocks(run: Any, frames: Any, *, model: Any, clocks: Clocks, steps
     return average(state.params)
 
 
-def _without_deltas(frames: Frames) -> Frames:
-    return dataclasses.replace(frames, features=frames.features[:, :_FEATURES].copy())
-
-
-@jax.jit(static_argnums=0)
-def _init(model: Any, key: jax.Array) -> Any:
-    return model.init(key, jnp.zeros((1, SEGMENT, _FEATURES)), jnp.zeros((1, SEGMENT)))
+@jax.jit(static_argnums=(0, 1))
+def _init(model: Any, num_features: int, key: jax.Array) -> Any:
+    return model.init(key, jnp.zeros((1, SEGMENT, num_features)), jnp.zeros((1, SEGMENT)))
 
 
 def _gradient(

@@ -21,6 +21,8 @@ from . import speakers
 FRAME_SECONDS = 0.02
 SEGMENT = 21  # frames
 NUM_PDFS = 128  # the most tied HMM states; half of AN4's speakers have 400 frames for each
+PAPERS_PDFS = 32_000  # as an upper limit: a corpus gets only the states that it has frames for
+FEATURES = 120  # The papers have 140 or 260, with fMLLR and i-vectors, which we cannot compute.
 NO_TARGET = -1  # of padding, and of a recording that does not fit its text
 # The bundled part of the CMU dictionary. The whole one comes with pocketsphinx, which needs a C
 # compiler and is therefore not in the extra `all`.
@@ -68,13 +70,14 @@ def _draw_starts(generator: np.random.Generator, num_frames: int, shape: Any) ->
 class AlignedSpeech:
     """The speakers of a manifest, or generated ones; aligned when the first trial needs it."""
 
-    def __init__(self, manifest: str | None):
+    def __init__(self, manifest: str | None, most_pdfs: int = NUM_PDFS):
+        self._most_pdfs = most_pdfs
         self.speakers = speakers.load(manifest, _GENERATED_SPEAKERS)
 
     @functools.cached_property
     def alignment(self) -> speech.FrameAlignment:
         """The tied state of each frame of all recordings."""
-        return speech.align_frames(self.speakers.corpus, num_pdfs=NUM_PDFS, lexicon=_LEXICON)
+        return speech.align_frames(self.speakers.corpus, num_pdfs=self._most_pdfs, lexicon=_LEXICON)
 
     def frames_of(self, indices: np.ndarray) -> Frames:
         """Returns the frames of some recordings, such as a split's `train_indices`."""
@@ -116,9 +119,9 @@ class AlignedSpeech:
 
 
 @functools.cache  # so that a pilot and a test in one process align once
-def load(manifest: str | None) -> AlignedSpeech:
+def load(manifest: str | None, most_pdfs: int = NUM_PDFS) -> AlignedSpeech:
     """Opens the recordings of a manifest, or generates some."""
-    return AlignedSpeech(manifest)
+    return AlignedSpeech(manifest, most_pdfs)
 
 
 @jax.jit

@@ -29,6 +29,12 @@ class Plan:
 
 SHORT = Plan(Recipe(layers=2, cells=32, steps=200, fine_tuning_steps=60), rate=4e-3, splits=4)
 FULL = Plan(Recipe(layers=3, cells=64, steps=600, fine_tuning_steps=200), rate=4e-3, splits=12)
+_MEDIUM = Recipe(3, 192, 10_000, 2000, peak_rate=2e-3, batch=64, most_pdfs=1000)
+# The network and the batch of the paper's 300 hours. Our rates are for AdamW, and untuned.
+_PAPER = Recipe(
+    4, 512, 40_000, 8000, peak_rate=1e-3, batch=128, bottleneck=256, most_pdfs=dblstm.PAPERS_PDFS
+)
+SCALES = {"medium": Plan(_MEDIUM, rate=8e-4, splits=4), "paper": Plan(_PAPER, rate=4e-4, splits=4)}
 PILOT_RATES, PILOT_SPLITS = (2.5e-4, 1e-3, 4e-3), 3
 
 # Table 1 for 300 hours: WER in percent, as the mean of Switchboard and CallHome.
@@ -48,7 +54,7 @@ _IMPROVEMENTS = (
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures what `run_splits` returns, as arrays ``[splits, ...]``."""
-    aligned = dblstm.load(data)
+    aligned = dblstm.load(data, plan.recipe.most_pdfs)
     study = trials.of("4-bit DBLSTM", (plan.recipe, plan.rate), aligned.speakers.contents())
     run = functools.partial(run_splits, plan.recipe, aligned)
     cases = [((plan.rate,), number) for number in study.seeds(plan.splits)]
@@ -59,7 +65,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Fine-tunes at each of `PILOT_RATES`, and scores the validation speakers."""
-    aligned = dblstm.load(data)
+    aligned = dblstm.load(data, FULL.recipe.most_pdfs)
     study = trials.of("4-bit DBLSTM pilot", (FULL.recipe, PILOT_RATES), aligned.speakers.contents())
     run = functools.partial(run_splits, FULL.recipe, aligned, is_pilot=True)
     cases = [(PILOT_RATES, number) for number in study.seeds(PILOT_SPLITS)]

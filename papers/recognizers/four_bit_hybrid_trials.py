@@ -17,6 +17,7 @@ import optax
 from ... import quantize, speech
 from .. import mapped_runs
 from ..mapped_runs import map_runs
+from ..timing import time_step
 from . import dblstm
 from .dblstm import AlignedSpeech, Frames
 from .speakers import LONGEST_SECONDS, Split
@@ -32,13 +33,13 @@ POLICIES = {
 }
 NOT_RETRAINED = "MAX, not retrained"
 
-BATCH = 32  # segments
 _CALIBRATION_BATCH = 256  # segments, from which the clipping thresholds start
 _HALVINGS = 5  # of the learning rate during fine-tuning; section 3.3 halves it too
 _BEAM = 8.0  # on validation data, 2% more errors than the default of 14, in under half the time
 _RECORDINGS_AT_ONCE = 16
 _LONGEST = round(LONGEST_SECONDS / dblstm.FRAME_SECONDS)  # frames of a recording
 _TIMED_STEPS = 15
+_TIMED_ON_A_CPU = 16  # segments, for an estimate
 # The step multiplies by the learning rate itself, so that all rates share one compilation.
 _ADAMW = optax.chain(optax.clip_by_global_norm(5.0), optax.adamw(1.0, weight_decay=0.01))
 
@@ -52,6 +53,9 @@ class Recipe:
     steps: int
     fine_tuning_steps: int
     peak_rate: float = 1e-2
+    batch: int = 32  # segments
+    bottleneck: int | None = None  # of the layer before the output; by default as many as `cells`
+    most_pdfs: int = dblstm.NUM_PDFS
 
 
 def run_splits(
@@ -67,7 +71,7 @@ def run_splits(
     It has each speaker's "words", and ``[row]["errors"]`` and ``[row]["loss"]`` of each speaker.
     """
     models, frames = _make_models(recipe, data.alignment.num_pdfs), data.on_device()
-    trials = [_Trial(data, number, is_pilot) for number in numbers]
+    trials = [_Trial(data, number, recipe.batch, is_pilot) for number in numbers]
 
     knots = [0, recipe.steps / 10, recipe.steps], [0, recipe.peak_rate, 0]
     schedule = np.interp(range(recipe.steps), *knots)
@@ -78,7 +82,9 @@ def run_splits(
     results = []
     for trial, start in zip(trials, starts, strict=True):
         shared = trial.count() | {NOT_RETRAINED: trial.score(models["MAX"], start["MAX"])}
-        timed = _time_steps(models, start, data.frames_of(trial.split.train_indices))
+        training_frames = data.frames_of(trial.split.train_indices)
+        segments = training_frames.draw_segments(np.random.default_rng(0), recipe.batch)
+        timed = _time_steps(models, start, segments)
         results.append([shared | {"seconds": timed} for _ in rates])
 
     steps = np.arange(recipe.fine_tuning_steps)
@@ -91,11 +97,30 @@ def run_splits(
     return results
 
 
+def estimate_seconds(recipe: Recipe) -> float:
+    """Estimates the time of a split on one device; all fine-tuning counts as that under BAC."""
+    models = _make_models(recipe, recipe.most_pdfs)
+
+    def prepare(model: Any, rows: int) -> Any:
+        key = jax.random.key(0)
+        features = jax.random.normal(key, (rows, dblstm.SEGMENT, dblstm.FEATURES))
+        targets = np.zeros((rows, dblstm.SEGMENT), np.int32)
+        variables = _init(model, key, features, np.float32(targets))
+        state = _ADAMW.init(variables)
+        return functools.partial(_step, model, variables, state, (features, targets), key, 0.0)
+
+    in_float, quantized = (
+        time_step(functools.partial(prepare, models[row]), recipe.batch, _TIMED_ON_A_CPU)
+        for row in ("float", "BAC")
+    )
+    return recipe.steps * in_float + len(POLICIES) * recipe.fine_tuning_steps * quantized
+
+
 class _Trial:
     """A split of the speakers, whose number is also its seed."""
 
-    def __init__(self, data: AlignedSpeech, number: int, is_pilot: bool):
-        self._data, self._seed = data, number
+    def __init__(self, data: AlignedSpeech, number: int, batch: int, is_pilot: bool):
+        self._data, self._seed, self._batch = data, number, batch
         self.split = data.speakers.split(number, is_pilot=is_pilot)
         self._decoder = _decoder(data, self.split)
         frames, generator = data.frames_of(self.split.train_indices), np.random.default_rng(number)
@@ -116,7 +141,7 @@ class _Trial:
         """Returns a run for `train`; those of equal length get the same batches."""
         generator = np.random.default_rng([self._seed, len(rates)])
         keys = generator.integers(2**32, size=(len(rates), 2), dtype=np.uint32)
-        draws = self._data.draw(self.split.train_indices, generator, len(rates), BATCH)
+        draws = self._data.draw(self.split.train_indices, generator, len(rates), self._batch)
         return variables, draws, keys, rates.astype(np.float32)
 
     def count(self) -> dict[str, np.ndarray]:
@@ -131,7 +156,8 @@ class _Trial:
 
 @functools.cache  # JAX keeps what it has compiled for a model
 def _make_models(recipe: Recipe, num_pdfs: int) -> dict[str, Any]:
-    config = speech.AcousticModelConfig(recipe.layers, recipe.cells, recipe.cells, dropout=0.25)
+    bottleneck = recipe.bottleneck or recipe.cells
+    config = speech.AcousticModelConfig(recipe.layers, recipe.cells, bottleneck, dropout=0.25)
     model = speech.AcousticModel(config, num_pdfs)
     return {row: quantize(model, policy) if policy else model for row, policy in POLICIES.items()}
 
@@ -210,13 +236,13 @@ def _count_frames(split: Split, frames: Frames) -> np.ndarray:
     return split.sum_by_speaker(counts).astype(int)
 
 
-def _time_steps(models: dict[str, Any], starts: dict[str, Any], frames: Frames) -> dict[str, float]:
+def _time_steps(models: dict[str, Any], starts: dict[str, Any], segments: Any) -> dict[str, float]:
     """Returns the median seconds of a training step, with learned and with fixed thresholds."""
     # CPU time ignores other processes, but says nothing of an accelerator's work.
     clock = time.perf_counter if mapped_runs.has_accelerator() else time.process_time
     # PACT is timed twice. This control shows what the clock makes of no difference.
     rows = {"PACT": "PACT", "BAC": "BAC", "PACT again": "PACT"}
-    batch = frames.draw_segments(np.random.default_rng(0), BATCH), np.zeros(2, np.uint32)
+    batch = segments, np.zeros(2, np.uint32)
     states = {row: _ADAMW.init(starts[row]) for row in rows.values()}
     seconds = {name: [] for name in rows}
     for turn in range(_TIMED_STEPS):

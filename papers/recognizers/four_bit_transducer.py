@@ -20,6 +20,7 @@ from ..trials import Trials, by_key, by_setting
 from . import rnnt, split_figures
 from .rnnt import Run, Study, Variables
 from .speaker_intervals import over_splits, predict_power
+from .speed_replicas import BATCH_SIZE
 
 RECIPE = "int4_bac_float_first"  # SAWB weights, bound-aware clipping, the first layer in float
 NAIVE = "int4_max"
@@ -39,25 +40,41 @@ class Plan:
     splits: int
     steps: int  # of QAT, and likewise in float
     rate: float
+    batch: int = BATCH_SIZE  # recordings of those steps
 
 
 SHORT = Plan(rnnt.SHORT, splits=2, steps=60, rate=RATES[0])
 FULL = Plan(rnnt.FULL, splits=6, steps=200, rate=RATES[1])  # by the pilot
+SCALES = {
+    "medium": Plan(rnnt.MEDIUM, splits=4, steps=2000, rate=1e-3, batch=32),
+    # The paper's batches and rates; its 16 synchronous GPUs share the batch of 512.
+    "paper": Plan(
+        rnnt.as_in_paper("2108.12074", 64, 5e-4), splits=4, steps=1000, rate=4e-4, batch=512
+    ),
+}
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Counts words and each model's errors, ``[splits, speakers]``."""
     study = Study(plan.setup, data, trials)
     numbers = study.trials.seeds(plan.splits)
-    (retrained,) = _retrain_each(study, numbers, plan.steps, [plan.rate]).values()
+    (retrained,) = _retrain_each(study, numbers, plan, [plan.rate]).values()
     return {"data": study.speakers.name, **_quantize_each(study, numbers), **retrained}
+
+
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of all training on one device; further steps count as steps of QAT."""
+    setup = plan.setup
+    baseline = (setup.first_steps + setup.steps) * rnnt.time_one_step(setup.network, setup.batch)
+    retraining = plan.steps * rnnt.time_one_step(setup.network, plan.batch, RECIPE)
+    return plan.splits * (baseline + 2 * retraining)
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Scores the validation speakers, after QAT with each of the learning rates."""
     study = Study(FULL.setup, data, trials, is_pilot=True)
     numbers = study.trials.seeds(PILOT_SPLITS)
-    by_rate = _retrain_each(study, numbers, FULL.steps, RATES)
+    by_rate = _retrain_each(study, numbers, FULL, RATES)
     results = {"rates": by_rate, "test_speakers": study.speakers.num_tested}
     return results | _quantize_each(study, numbers)
 
@@ -68,10 +85,10 @@ def _quantize_each(study: Study, numbers: range) -> dict[str, Any]:
 
 
 def _retrain_each(
-    study: Study, numbers: range, steps: int, rates: Sequence[float]
+    study: Study, numbers: range, plan: Plan, rates: Sequence[float]
 ) -> dict[str, Any]:
     """Returns the results of `_retrain` by their first learning rate."""
-    cases = [(steps, (rate, number)) for rate in rates for number in numbers]
+    cases = [((plan.steps, plan.batch), (rate, number)) for rate in rates for number in numbers]
     runs = study.trials.each_mapped("retrained RNN-Ts", functools.partial(_retrain, study), cases)
     return by_setting([f"{rate:g}" for rate in rates], runs)
 
@@ -88,8 +105,14 @@ def _quantize(study: Study, number: int) -> dict[str, Any]:
     return {name: x.astype(int) for name, x in counts.items()}
 
 
-def _retrain(study: Study, steps: int, runs: Sequence[tuple[float, int]]) -> list[dict[str, Any]]:
-    """Scores baselines after further steps in float, and after QAT; a run is a rate and a split."""
+def _retrain(
+    study: Study, sizes: tuple[int, int], runs: Sequence[tuple[float, int]]
+) -> list[dict[str, Any]]:
+    """Scores baselines after further steps in float, and after QAT.
+
+    The sizes are the steps and their batch. A run is a rate and a split.
+    """
+    steps, batch = sizes
     numbers = [number for _, number in runs]
     # Section 3.3: the rate falls to a fortieth in eight of ten epochs, and then stays.
     rates = [np.interp(range(steps), [0, 0.8 * steps], [rate, rate / 40]) for rate, _ in runs]
@@ -103,7 +126,7 @@ def _retrain(study: Study, steps: int, runs: Sequence[tuple[float, int]]) -> lis
     errors = [{} for _ in runs]
     for name, (model, variables) in starts.items():
         planned = [Run(*parts) for parts in zip(numbers, variables, rates, strict=True)]
-        trained = study.train(model, planned, _RETRAINING_SEED)
+        trained = study.train(model, planned, _RETRAINING_SEED, batch=batch)
         for of_run, number, variables in zip(errors, numbers, trained, strict=True):
             of_run[name] = study.count_errors(model, variables, number).astype(int)
     return errors

@@ -12,8 +12,7 @@ import numpy as np
 from .. import figures
 from ..claims import Claim, Row
 from ..trials import Trials
-from . import four_bit_hybrid, four_bit_hybrid_trials, four_bit_transducer, rnnt, split_figures
-from .speed_replicas import BATCH_SIZE
+from . import four_bit_hybrid, four_bit_hybrid_trials, four_bit_transducer, split_figures
 
 CAPTION = "The paper's tables 1 and 2, from our runs. A gray dot is a split."
 CHANGED_RULES = (
@@ -34,6 +33,10 @@ class Plan:
 
 SHORT = Plan(four_bit_hybrid.SHORT, four_bit_transducer.SHORT)
 FULL = Plan(four_bit_hybrid.FULL, four_bit_transducer.FULL)
+SCALES = {
+    name: Plan(hybrid, four_bit_transducer.SCALES[name])
+    for name, hybrid in four_bit_hybrid.SCALES.items()
+}
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
@@ -41,6 +44,12 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     transducer = four_bit_transducer.measure(plan.transducer, data, trials)
     hybrid = four_bit_hybrid.measure(plan.hybrid, data, trials)
     return {"data": transducer["data"], "hybrid": hybrid, "transducer": transducer}
+
+
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of both networks' training on one device."""
+    hybrid = plan.hybrid.splits * four_bit_hybrid_trials.estimate_seconds(plan.hybrid.recipe)
+    return hybrid + four_bit_transducer.estimate_seconds(plan.transducer)
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
@@ -63,9 +72,12 @@ def compare_sizes(plan: Plan) -> list[Row]:
     """Returns the paper's networks, batches and training beside ours."""
     hybrid, transducer = plan.hybrid.recipe, plan.transducer
     setup = transducer.setup
+    batches = f"{setup.batch}"
+    if transducer.batch != setup.batch:
+        batches += f", and {transducer.batch} in 4 bits"
     return [
         Row("DBLSTM: layers x cells per direction", "4 x 512", f"{hybrid.layers} x {hybrid.cells}"),
-        Row("DBLSTM: batch, in segments", "128", f"{four_bit_hybrid_trials.BATCH}"),
+        Row("DBLSTM: batch, in segments", "128", f"{hybrid.batch}"),
         Row(
             "DBLSTM: training",
             "20 epochs of 262 hours",
@@ -74,9 +86,9 @@ def compare_sizes(plan: Plan) -> list[Row]:
         Row(
             "RNN-T: layers x cells per direction",
             "6 x 640",
-            f"{rnnt.NETWORK.encoder_layers} x {rnnt.NETWORK.encoder_size}",
+            f"{setup.network.encoder_layers} x {setup.network.encoder_size}",
         ),
-        Row("RNN-T: batch, in utterances", "64, and 512 in 4 bits", f"{BATCH_SIZE}"),
+        Row("RNN-T: batch, in utterances", "64, and 512 in 4 bits", batches),
         Row(
             "RNN-T: training",
             "20 epochs of 300 hours, and at least 8 more in 4 bits",

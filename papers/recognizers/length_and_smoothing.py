@@ -16,6 +16,8 @@ from .regularizer_claims import Published, claim_fewer_errors, wer
 
 SHORT = regularizer_study.SHORT
 FULL = regularizer_study.Plan(rnnt.FULL, splits=16, recipes=regularizer_study.TUNED)
+_BATCH = 64  # recordings; this and the rate are those of section 4.1
+SCALES = regularizer_study.list_scales(rnnt.as_in_paper("2203.15176", _BATCH, peak_rate=1e-3))
 CAPTION = "The paper's tables 1 to 3 without language models, from our runs. A gray dot is a split."
 
 PUBLISHED = {
@@ -35,6 +37,11 @@ def measure(plan: regularizer_study.Plan, data: str | None, trials: Trials) -> d
     for run in results["runs"].values():
         del run["bias"]  # which only the other paper is about
     return results
+
+
+def estimate_seconds(plan: regularizer_study.Plan) -> float:
+    """Estimates the time of all training on one device."""
+    return regularizer_study.estimate_seconds(plan, len(_LABELS))
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
@@ -86,7 +93,7 @@ def compare(results: dict[str, Any]) -> list[Row]:
 
 def compare_sizes(plan: regularizer_study.Plan) -> list[Row]:
     """Returns the paper's network, batch and training beside ours."""
-    return regularizer_claims.compare_sizes(plan.setup, published_batch=64)
+    return regularizer_claims.compare_sizes(plan.setup, published_batch=_BATCH)
 
 
 def describe(results: dict[str, Any]) -> list[str]:

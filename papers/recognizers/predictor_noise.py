@@ -17,6 +17,8 @@ from .regularizer_claims import Published, claim_fewer_errors, reduction
 
 SHORT = regularizer_study.SHORT
 FULL = regularizer_study.Plan(rnnt.FULL, splits=8, recipes=regularizer_study.TUNED)
+_BATCH = 250  # recordings, of five synchronous GPUs; this and the rate are those of section 4.1
+SCALES = regularizer_study.list_scales(rnnt.as_in_paper("2108.10803", _BATCH, peak_rate=2e-3))
 CAPTION = "The paper's tables 1 and 2 from our runs, and the exposure bias. A gray dot is a split."
 
 PUBLISHED = {
@@ -25,12 +27,18 @@ PUBLISHED = {
 }
 LEAST_BIAS_REDUCTION = 20.0  # percent; regularizers that do not aim at the bias take off 5 to 10
 _LABELS = {"switchout": "SwitchOut", "sampling": "scheduled sampling"}
+_TRAINED = (*_LABELS, "length")  # the last is the control
 
 
 def measure(plan: regularizer_study.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Trains an RNN-T on each split without noise, with each kind, and with a control."""
-    recipes = {name: plan.recipes[name] for name in ("switchout", "sampling", "length")}
+    recipes = {name: plan.recipes[name] for name in _TRAINED}
     return regularizer_study.measure(plan, data, trials, recipes)
+
+
+def estimate_seconds(plan: regularizer_study.Plan) -> float:
+    """Estimates the time of all training on one device."""
+    return regularizer_study.estimate_seconds(plan, len(_TRAINED))
 
 
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
@@ -94,7 +102,7 @@ def compare(results: dict[str, Any]) -> list[Row]:
 
 def compare_sizes(plan: regularizer_study.Plan) -> list[Row]:
     """Returns the paper's network, batch and training beside ours."""
-    return regularizer_claims.compare_sizes(plan.setup, published_batch=250)
+    return regularizer_claims.compare_sizes(plan.setup, published_batch=_BATCH)
 
 
 def describe(results: dict[str, Any]) -> list[str]:

@@ -15,7 +15,6 @@ from ..claims import Claim, Control, Estimate, Row
 from . import rnnt
 from .regularizer_study import BASELINES
 from .speaker_intervals import over_splits, predict_power
-from .speed_replicas import BATCH_SIZE
 from .split_figures import plot_splits
 
 Results = Mapping[str, Any]
@@ -98,11 +97,11 @@ def claim_fewer_errors(
 
 def compare_sizes(setup: rnnt.Setup, published_batch: int) -> list[Row]:
     """Returns a paper's network, batch and training beside ours; the two differ in the batch."""
-    layers, cells = rnnt.NETWORK.encoder_layers, rnnt.NETWORK.encoder_size
+    layers, cells = setup.network.encoder_layers, setup.network.encoder_size
     steps = setup.first_steps + setup.steps
     return [
         Row("Encoder: layers x cells per direction", "6 x 640", f"{layers} x {cells}"),
-        Row("Batch, in utterances", f"{published_batch}", f"{BATCH_SIZE}"),
+        Row("Batch, in utterances", f"{published_batch}", f"{setup.batch}"),
         Row(
             "Training",
             "30 epochs of 300 hours",

@@ -50,6 +50,20 @@ TUNED = {
     "switchout": Recipe(switchout=2.0),
     "sampling": Recipe(sampling=0.1),
 }
+_SCALED_SPLITS = 4
+
+
+def list_scales(as_in_paper: rnnt.Setup) -> dict[str, Plan]:
+    """Returns a paper's larger plans, which have its own strengths and not our pilot's."""
+    setups = {"medium": rnnt.MEDIUM, "paper": as_in_paper}
+    return {name: Plan(setup, _SCALED_SPLITS, SHORT.recipes) for name, setup in setups.items()}
+
+
+def estimate_seconds(plan: Plan, num_recipes: int) -> float:
+    """Estimates the time that one device trains the baselines and some recipes."""
+    setup = plan.setup
+    steps = setup.first_steps + (len(BASELINES) + num_recipes) * setup.steps
+    return plan.splits * steps * rnnt.time_one_step(setup.network, setup.batch)
 
 
 def measure(

@@ -1,4 +1,4 @@
-"""The small RNN-T of characters that three papers share: its training, and its word errors.
+"""The RNN-T of characters that three papers share: its training, and its word errors.
 
 Each split trains a baseline in float. All other training runs of the split start from one of its
 stages, take equally many steps as what they are compared with, and read the same batches.
@@ -7,6 +7,7 @@ stages, take equally many steps as what they are compared with, and read the sam
 import dataclasses
 import functools
 import itertools
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -15,11 +16,12 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ... import init_state, speech, train_step
+from ... import init_state, quantize, speech, train_step
 from ..mapped_runs import map_runs
+from ..timing import time_step
 from ..trials import Trials
 from . import speakers
-from .speed_replicas import BATCH_SIZE, Batch, SpeedReplicas
+from .speed_replicas import BATCH_SIZE, SPEEDS, Batch, SpeedReplicas
 
 Variables = dict[str, Any]
 Noise = Callable[[jax.Array, Batch, Any], Batch]  # of a key, a batch and a run's aids; hashable
@@ -36,7 +38,6 @@ NETWORK = speech.TransducerConfig(
     embedding_dropout=0.05,
     dropconnect=0.0,
 )
-PEAK_RATE = 1e-2
 CTC_WEIGHT = 0.3  # of an auxiliary loss that speeds up the start, as in `gossamer train transducer`
 MAX_LABELS = 80  # of a hypothesis; more than 7 s of speech usually have
 
@@ -53,6 +54,9 @@ _MASKS: dict[str, Any] = {
 # dozens of words, which outweighs the effects that we look for.
 _SYMBOLS_PER_FRAME = 10
 _TRAINING_SAMPLE = 4  # every fourth training recording is scored
+_MICROBATCH = 128  # recordings; the largest batch of the papers' network would not fit an H100
+_TIMED_ON_A_CPU = 2  # recordings
+_TIMED_LABELS = 30  # the alphabet of English, with the blank
 # The rate is set at each step, so that all runs of a network share one compiled step.
 _OPTIMIZER = optax.chain(
     optax.clip_by_global_norm(5.0),
@@ -69,10 +73,30 @@ class Setup:
     shapes: int  # of batches; each costs a compilation
     first_steps: int  # without the papers' regularizers, shared by all runs of a split
     steps: int  # after those
+    network: speech.TransducerConfig = NETWORK
+    batch: int = BATCH_SIZE  # recordings
+    peak_rate: float = 1e-2
 
 
 SHORT = Setup(generated_speakers=40, replicas=2, shapes=1, first_steps=200, steps=200)
 FULL = Setup(generated_speakers=96, replicas=4, shapes=3, first_steps=300, steps=700)
+# The scales have one shape, since mapped runs would compute a step of each.
+MEDIUM = Setup(
+    generated_speakers=96,
+    replicas=4,
+    shapes=1,
+    first_steps=2000,
+    steps=8000,
+    network=speech.TransducerConfig.preset("small"),
+    batch=32,
+    peak_rate=2e-3,
+)
+
+
+def as_in_paper(number: str, batch: int, peak_rate: float) -> Setup:
+    """Returns the setup with a paper's network, batch and rate, for twice the steps of `MEDIUM`."""
+    recipe = {"network": speech.TransducerConfig.preset(number), "peak_rate": peak_rate}
+    return dataclasses.replace(MEDIUM, first_steps=4000, steps=16_000, batch=batch, **recipe)
 
 
 class Run(NamedTuple):
@@ -93,7 +117,7 @@ class Study:
         self.vocabulary = self.speakers.corpus.vocabulary
         self.split = functools.cache(functools.partial(self.speakers.split, is_pilot=is_pilot))
         self.trials = trials.of("rnnt", (setup, is_pilot), self.speakers.contents())
-        self.model = speech.Transducer(NETWORK, len(self.vocabulary))
+        self.model = speech.Transducer(setup.network, len(self.vocabulary))
 
     @functools.cached_property
     def replicas(self) -> SpeedReplicas:
@@ -119,7 +143,7 @@ class Study:
         starts = self.trials.arrays_of_each("first steps", self._train_first_stage, numbers)
         steps = self.setup.steps
         # The new optimizer gets a short warmup. The rate is held, and then decays to zero.
-        rates = PEAK_RATE * np.interp(
+        rates = self.setup.peak_rate * np.interp(
             range(steps), [-1, steps / 30, steps / 4, steps], [0, 1, 1, 0]
         )
         runs = [Run(x, start, rates, aids_of(x)) for x, start in zip(numbers, starts, strict=True)]
@@ -131,6 +155,7 @@ class Study:
         runs: Sequence[Run],
         seed: int,
         noise_at: Callable[[float], Noise | None] | None = None,
+        batch: int | None = None,
     ) -> list[Variables]:
         """Takes a step of AdamW for each of a run's learning rates; all runs have equally many.
 
@@ -139,6 +164,7 @@ class Study:
             runs: what is trained, and on which split's training speakers.
             seed: of the batches, masks and dropout.
             noise_at: gives the noise, if any, after a share of the steps.
+            batch: number of recordings, if not that of the setup.
         """
         steps = len(runs[0].rates)
         # Plans of one length let all stages of a network share their compiled program.
@@ -146,7 +172,8 @@ class Study:
         states, plans = [], []
         for run in runs:
             own_seed = int(np.random.SeedSequence([run.split, seed]).generate_state(1)[0] >> 1)
-            batches = self.replicas.schedule(self.split(run.split).train_indices, own_seed, length)
+            indices = self.split(run.split).train_indices
+            batches = self.replicas.schedule(indices, own_seed, length, batch or self.setup.batch)
             dropout_key, noise_key = jax.random.split(jax.random.key(own_seed))
             states.append(init_state(jax.device_put(run.start), _OPTIMIZER, dropout_key))
             plans.append((*batches, np.resize(np.float32(run.rates), length), noise_key))
@@ -190,7 +217,7 @@ class Study:
 
     def _train_first_stage(self, numbers: Sequence[int]) -> list[Variables]:
         steps = self.setup.first_steps
-        rates = PEAK_RATE * np.interp(range(steps), [-1, steps / 5], [0, 1])
+        rates = self.setup.peak_rate * np.interp(range(steps), [-1, steps / 5], [0, 1])
         runs = [
             Run(x, _initialize(self.model, jax.random.key(x), *self.sample_inputs(x)), rates)
             for x in numbers
@@ -204,6 +231,32 @@ class Study:
             return _decode(model, variables, batch["log_mel"], batch["paddings"])
 
         return [self.vocabulary.decode(x) for x in self.replicas.map(decode, indices, replica)]
+
+
+def time_one_step(network: speech.TransducerConfig, batch: int, policy: str | None = None) -> float:
+    """Returns the seconds of a step on the longest recordings, in float or under a policy."""
+    model: Any = speech.Transducer(network, _TIMED_LABELS)
+    model = quantize(model, policy) if policy else model
+    step = jax.jit(_make_step(model, batch))
+
+    def prepare(rows: int) -> Any:
+        example = make_longest_batch(rows)
+        inputs = *assemble(example["log_mel"], example["paddings"]), example["labels"]
+        variables = _initialize(model, jax.random.key(0), *(x[:1] for x in inputs))
+        state = init_state(variables, _OPTIMIZER, jax.random.key(0))
+        return functools.partial(step, state, example | {"prefixes": example["labels"]})
+
+    return time_step(prepare, batch, _TIMED_ON_A_CPU)
+
+
+def make_longest_batch(rows: int) -> Batch:
+    """Returns a batch of random energies, as long as the longest recording at the lowest speed."""
+    frames = math.ceil(100 * speakers.LONGEST_SECONDS / min(SPEEDS))  # of 10 ms
+    return {
+        "log_mel": jax.random.normal(jax.random.key(0), (rows, frames, _FEATURES // 2)),
+        "paddings": jnp.zeros((rows, frames)),
+        "labels": jnp.ones((rows, MAX_LABELS), int),
+    }
 
 
 def assemble(log_mel: jax.Array, paddings: jax.Array) -> tuple[jax.Array, jax.Array]:
@@ -235,7 +288,7 @@ def take_steps(run: Any, shared: Any, *, model: speech.Transducer, noise: Noise 
     """Returns a run's state after the steps of a phase; `Study.train` prepares the arguments."""
     state, (shapes, rows, rates, noise_key), aids = run
     buckets, (first, stop) = shared
-    take_step = _make_step(model)
+    take_step = _make_step(model, batch_size=rows.shape[1])
 
     def step(number: jax.Array, state: Any) -> Any:
         def train_on(batch: Batch, state: Any) -> Any:
@@ -253,7 +306,7 @@ def take_steps(run: Any, shared: Any, *, model: speech.Transducer, noise: Noise 
     return jax.lax.fori_loop(first, stop, step, state)
 
 
-def _make_step(model: speech.Transducer) -> Callable[..., Any]:
+def _make_step(model: speech.Transducer, batch_size: int) -> Callable[..., Any]:
     def loss(variables: Variables, batch: Batch, key: jax.Array) -> tuple[jax.Array, Any]:
         mask_key, dropout_key = jax.random.split(key)
         log_mel = speech.spec_augment(mask_key, batch["log_mel"], batch["paddings"], **_MASKS)
@@ -268,7 +321,7 @@ def _make_step(model: speech.Transducer) -> Callable[..., Any]:
         losses += CTC_WEIGHT * speech.ctc_loss(network.connect(encoded), *targets)
         return losses.sum() / (1 - label_paddings).sum(), {}
 
-    return train_step(loss, _OPTIMIZER)
+    return train_step(loss, _OPTIMIZER, num_parts=math.ceil(batch_size / _MICROBATCH))
 
 
 @jax.jit(static_argnums=0)

@@ -16,7 +16,7 @@ from ... import speech
 
 Batch = dict[str, Any]  # "log_mel", "paddings", "labels", and each row's "index" and "replica"
 
-BATCH_SIZE = 16
+BATCH_SIZE = 16  # of scoring, and of training unless a scale has another
 SPEEDS = (0.9, 1.1)
 
 
@@ -49,10 +49,12 @@ class SpeedReplicas:
 
     def batches(self, indices: np.ndarray, replica: int) -> Iterator[Batch]:
         """Yields one pass over some recordings of a replica."""
-        for shape, rows in self._plan_pass(indices, replica):
+        for shape, rows in self._plan_pass(indices, replica, BATCH_SIZE):
             yield {name: column[rows] for name, column in self._buckets[shape].items()}
 
-    def schedule(self, indices: np.ndarray, seed: int, steps: int) -> tuple[np.ndarray, np.ndarray]:
+    def schedule(
+        self, indices: np.ndarray, seed: int, steps: int, batch: int = BATCH_SIZE
+    ) -> tuple[np.ndarray, np.ndarray]:
         """Plans shuffled batches of some recordings, one replica after another.
 
         Returns the number of each batch's shape ``[steps]``, and its rows ``[steps, batch]``.
@@ -60,12 +62,16 @@ class SpeedReplicas:
         order, planned = np.random.default_rng(seed), []
         while len(planned) < steps:
             for replica in order.permutation(self.num_replicas).tolist():
-                planned += self._plan_pass(indices, replica, order)
+                planned += self._plan_pass(indices, replica, batch, order)
         shapes, rows = zip(*planned[:steps], strict=True)
         return np.array(shapes, np.int32), np.array(rows, np.int32)
 
     def _plan_pass(
-        self, indices: np.ndarray, replica: int, order: np.random.Generator | None = None
+        self,
+        indices: np.ndarray,
+        replica: int,
+        batch: int,
+        order: np.random.Generator | None = None,
     ) -> list[tuple[int, np.ndarray]]:
         """Returns the shape and the rows of each batch, shuffled if there is a generator.
 
@@ -76,8 +82,8 @@ class SpeedReplicas:
             is_chosen = np.isin(bucket["index"], indices) & (bucket["replica"] == replica)
             rows = np.flatnonzero(is_chosen)
             rows = rows if order is None else order.permutation(rows)
-            num_batches = -(-len(rows) // BATCH_SIZE)
-            planned += [(shape, part) for part in np.resize(rows, (num_batches, BATCH_SIZE))]
+            num_batches = -(-len(rows) // batch)
+            planned += [(shape, part) for part in np.resize(rows, (num_batches, batch))]
         return planned if order is None else [planned[x] for x in order.permutation(len(planned))]
 
     def map(

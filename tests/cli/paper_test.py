@@ -56,7 +56,7 @@ def quick_rings(tmp_path, monkeypatch):
         def in_lockstep(self, arm, runs):
             rest = {"curve": [1] * workers.EPOCHS, "converged": True}
             scores = self.by_clocks(None, None, runs, None)
-            return [x | rest | {"rate": run.rate} for x, run in zip(scores, runs, strict=True)]
+            return (x | rest | {"rate": run.rate} for x, run in zip(scores, runs, strict=True))
 
         def by_clocks(self, clocks, batch, runs, steps):
             return [{"loss": [1 + run.split] * 2, "mean": 1 + run.split} for run in runs]

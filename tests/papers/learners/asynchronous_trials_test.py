@@ -18,10 +18,10 @@ class Training:
     best: float = 9.0
 
     def in_lockstep(self, arm, runs):
-        return [
-            {"rate": rate, "converged": rate < self.limits[split], "mean": abs(rate - self.best)}
-            for split, rate, _ in runs
-        ]
+        for split, rate, _ in runs:
+            self.lowest = rate
+            converged = rate < self.limits[split]
+            yield {"rate": rate, "converged": converged, "mean": abs(rate - self.best)}
 
 
 @pytest.mark.parametrize(
@@ -33,6 +33,7 @@ class Training:
 )
 def test_the_tuned_rate_is_the_best_one_that_is_stable_on_every_split(training, expected):
     assert trials._tune_rate(training, ARM, range(3))["rate"] == [expected] * 3
+    assert training.lowest == pytest.approx(expected / trials.RATE_FACTOR, abs=0.01)
 
 
 def test_a_run_that_diverges_is_repeated_at_lower_rates_and_kept_if_none_helps():

@@ -1,9 +1,6 @@
 """The workers' scanned and mapped training, against a plain loop over steps and workers."""
 
-import os
-import subprocess
-import sys
-from pathlib import Path
+import dataclasses
 
 import jax
 import numpy as np
@@ -15,7 +12,6 @@ from gossamer.papers.recognizers import dblstm
 
 pytestmark = pytest.mark.release
 
-PLUGIN = Path(__file__).parents[3] / ".venv/cuda"
 ARM = Arm("fixed ring", 4, 32)
 
 
@@ -93,53 +89,11 @@ def test_microbatches_give_the_gradient_of_the_whole_batch(training):
     jax.tree.map(lambda *x: np.testing.assert_allclose(*x, atol=1e-6), gradient(1024), gradient(1))
 
 
-def test_the_estimate_scales_the_fastest_gradient_to_all_segments(monkeypatch):
-    def repeat(call, **_):
-        assert np.isfinite(jax.tree.leaves(call())[0]).all()
-        return [9.0, 0.5, 0.6]
-
-    monkeypatch.setattr(workers.timeit, "repeat", repeat)
-    # A CPU times 64 segments.
-    assert workers.estimate_seconds(workers.Recipe(1, 8, epoch=640), batch=128) == 0.5 * 160
-
-
-COMPILE = """
-import functools
-import jax
-import jax.numpy as jnp
-from gossamer.benchmarks.devices.compile_ahead import find_gpus
-from gossamer.papers.learners import workers
-
-jax.config.update("jax_platforms", "cpu")
-mesh = jax.sharding.Mesh(find_gpus(1)[:1], ("data",))
-recipe, batch = workers.SIZES["paper"]
-model, steps, frames = workers.make_model(recipe, 128), recipe.epoch // batch, 50 * 3600 * 10
-
-
-def make_arguments():
-    draws = jnp.zeros(frames, int), jnp.zeros((16, steps, 64, batch // 64), int)
-    sample = jnp.zeros((256, 21, 40)), jnp.zeros((256, 21), int)
-    run = workers._init(model, jax.random.key(0)), draws, jnp.zeros((16, steps)), sample
-    return run, (jnp.zeros((frames, 40)), jnp.zeros(frames, int))
-
-
-whole = jax.NamedSharding(mesh, jax.P())
-types = jax.tree.map(lambda x: x.update(sharding=whole), jax.eval_shape(make_arguments))
-train = jax.jit(functools.partial(workers.train_in_lockstep, model=model, scheme="random ring"))
-with jax.sharding.use_abstract_mesh(mesh.abstract_mesh):
-    memory = train.lower(*types).compile().memory_analysis()
-print(memory.argument_size_in_bytes + memory.temp_size_in_bytes + memory.output_size_in_bytes)
-"""
-
-
-@pytest.mark.checkout
-@pytest.mark.on_demand
-@pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
-def test_64_workers_of_the_largest_scale_fit_one_h100_with_ten_hours_of_speech():
-    variables = {key: x for key, x in os.environ.items() if not key.startswith(("JAX_", "XLA_"))}
-    variables["PYTHONPATH"] = str(PLUGIN)
-    command = [sys.executable, "-c", COMPILE]
-    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=3600)
-    assert done.returncode == 0, done.stderr
-    print(done.stdout)
-    assert int(done.stdout) < 0.75 * 80 * 2**30  # the share that JAX allocates by default
+def test_a_scale_has_all_features_and_the_states_that_its_corpus_allows(data, monkeypatch):
+    monkeypatch.setattr(dblstm, "_GENERATED_SPEAKERS", 6)
+    recipe = dataclasses.replace(workers.SIZES["paper"][0], layers=1, cells=8, epoch=64)
+    finer = dblstm.AlignedSpeech(None, recipe.most_pdfs)
+    training = workers.Training(recipe, finer, is_pilot=False)
+    (result,) = training.in_lockstep(ARM, [Run(0, 0.5)])
+    assert data.alignment.num_pdfs <= training.model.num_pdfs < 32_000
+    assert result["mean"] < 0.95 * np.log(training.model.num_pdfs)

@@ -41,7 +41,7 @@ def test_mapped_splits_take_the_steps_of_a_loop(tmp_path, map_as_on_an_accelerat
     def distance(first, second):
         return float(optax.tree.norm(optax.tree.sub(*jax.device_get((first, second)))))
 
-    take_step = jax.jit(rnnt._make_step(study.model))
+    take_step = jax.jit(rnnt._make_step(study.model, 16))
     for run, found in zip(runs, trained, strict=True):
         expected = train_in_a_loop(study, take_step, run)
         # Adam magnifies the rounding errors of gradients near zero.

@@ -51,3 +51,12 @@ def test_replicas_have_other_speeds(data, replicas):
     indices = data.split(0).test_indices
     ratios = np.divide(*(replicas.map(count_frames, indices, replica) for replica in (0, 1)))
     assert 0.8 < ratios.min() < 0.95 < 1.05 < ratios.max() < 1.25
+
+
+@pytest.mark.release
+def test_a_batch_that_is_larger_than_a_split_repeats_its_recordings(data, replicas):
+    indices = data.split(0).train_indices
+    shapes, rows = replicas.schedule(indices, 0, steps=2, batch=250)
+    assert rows.shape == (2, 250)
+    seen = [replicas.on_device[shape]["index"][x] for shape, x in zip(shapes, rows, strict=True)]
+    assert set(np.ravel(seen)) == set(indices)
