@@ -32,6 +32,8 @@ def mark_tiers(items):
         for item in cases[second:]:
             item.add_marker(pytest.mark.release)
     for item in items:
+        if item.get_closest_marker("on_demand"):
+            item.add_marker(pytest.mark.release)
         if item.get_closest_marker("release"):
             item.add_marker(pytest.mark.slow)
 
