@@ -79,6 +79,7 @@ def four_bit_fusion(number):
         f"{estimate(number, 'keeps most of the gain').value:.1f} points",
         with_interval(estimate(number, "nearly as accurate"), " points"),
         f"float's {np.sum(scores['float']) / np.sum(scores['words']):.0%}",
+        f"{our_figure(number, "Share of float's reduction"):.0f}% of what float",
         "frozen encoder",
     ]
 

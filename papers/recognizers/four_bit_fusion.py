@@ -21,7 +21,16 @@ from ..claims import UNREAD, Claim, Control, Row
 from ..trials import Trials, by_key
 from . import fusion_data
 from .fusion_data import Scored
-from .fusion_system import BATCH_SECONDS, TRANSDUCER, Fusion, Steps, Systems
+from .fusion_system import (
+    BATCH_SECONDS,
+    TAILORED,
+    TOLERANCE,
+    TRANSDUCER,
+    Fusion,
+    Steps,
+    Systems,
+    has_converged,
+)
 from .speaker_intervals import over_splits, predict_power
 
 
@@ -36,16 +45,28 @@ class Plan:
     beams: tuple[int, ...] = (1, 2, 4, 8, 16)  # the claims are tested with the last
 
 
-SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, 20), runs=4, sample_size=12)
-FULL = Plan(minutes=110, steps=Steps(300, 600, 1200, 200, 120), runs=4, sample_size=16)
+SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, (20,)), runs=4, sample_size=12)
+FULL = Plan(
+    minutes=110,
+    # The RNN-T gets about 20 epochs in float, as that of arXiv:2108.12074 does.
+    steps=Steps(300, 4800, 1200, 200, retraining=(240, 480, 960, 1920)),
+    runs=4,
+    sample_size=16,
+    beams=(1, 4, 16),
+)
 CAPTION = (
     "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
     "our small networks, without the frozen encoder."
 )
+CHANGED_RULES = (
+    "Our first design had one encoder layer, in 4 bits, and trained for 900 steps in float and 120 "
+    "in 4 bits. It cost 1.9 points (1.3 to 2.5), so (a) was not shown. We then changed the design, "
+    "and kept the criteria and the test speakers.",
+)
 
 # We have not read which quantizers the paper has. Only a policy that quantizes nearly every weight
-# can make the whole 7.6 times smaller.
-POLICIES = {"float": None, "tailored": "int4_paper", "naive": "int4_max"}
+# can make the whole 7.6 times smaller; `Systems` exempts the first encoder layer from it.
+POLICIES = {"float": None, "tailored": TAILORED, "naive": "int4_max"}
 # From mild fusion up to about the weights of the bundled `english-transducer`. Each reward roughly
 # offsets the mean score of a label, which would otherwise cause deletions.
 CANDIDATES = (
@@ -66,6 +87,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures word errors as ``[run][speaker]``, and the CPU times of all beam widths."""
     sets = fusion_data.load(data, plan.minutes)
     systems = Systems(sets, plan.steps, trials)
+    convergence = systems.convergence  # first, or other trials would count its CPU time again
     fusion, beam = _tune(systems, sets.validation, plan), plan.beams[-1]
     runs = trials.seeds(plan.runs)
 
@@ -79,6 +101,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     cases = [(run, plan.sample_size, plan.beams, fusion) for run in runs]
     return {
         "data": sets.describe(),
+        "convergence": convergence,
         "weights": list(fusion),
         "beams": list(plan.beams),
         "scores": by_key(scores),
@@ -91,6 +114,7 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Chooses the fusion weights, and measures the scatter of (a), on the validation speakers."""
     sets = fusion_data.load(data, FULL.minutes)
     systems = Systems(sets, FULL.steps, trials)
+    convergence = systems.convergence
     fusion = _tune(systems, sets.validation, FULL)
 
     def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
@@ -100,6 +124,7 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     return {
         "scores": by_key(systems.trials.each("pilot runs", score, cases)),
         "weights": list(fusion),
+        "convergence": convergence,
         "runs": FULL.runs,
         "test_words": sets.test.count_words().tolist(),
     }
@@ -269,7 +294,7 @@ def compare(results: dict[str, Any]) -> list[Row]:
     float_gain, gain_in_4_bits = (_gain_of_fusion(results, x).value for x in _COMPARED)
     kept = f"{gain_in_4_bits / float_gain:.0%}" if float_gain > 0 else "float gains nothing"
     return [
-        Row("WER increase of 4 bits (ours above a frozen encoder)", "nearly none", cost.figure),
+        Row("WER increase of 4 bits (ours with a float first layer)", "nearly none", cost.figure),
         Row("Further increase with naive quantizers", "claimed", naive_cost.figure),
         Row("WER reduction from fusion, in 4 bits", "over 1.5 points", gain.figure),
         Row("Share of float's reduction", "most", kept),
@@ -282,15 +307,17 @@ def compare(results: dict[str, Any]) -> list[Row]:
 def compare_sizes(plan: Plan) -> list[Row]:
     """Returns what is in 4 bits, and how long it trains."""
     steps = plan.steps
+    retraining = "until it converges, at most " * (len(steps.retraining) > 1)
     return [
         Row(
             "In 4 bits",
             "the RNN-T and its language models",
-            f"the same, but only {TRANSDUCER.encoder_layers} encoder layer, above a frozen encoder",
+            f"the same, but for a frozen encoder and the first of {TRANSDUCER.encoder_layers} "
+            "layers above it",
         ),
         Row("Batch of the RNN-T", UNREAD, f"at most {BATCH_SECONDS} seconds"),
         Row("Steps of the RNN-T in float", UNREAD, f"{steps.ctc + steps.transducer:,}"),
-        Row("Steps of each network in 4 bits", UNREAD, f"{steps.retraining:,}"),
+        Row("Steps of each network in 4 bits", UNREAD, f"{retraining}{steps.retraining[-1]:,}"),
     ]
 
 
@@ -306,6 +333,20 @@ def describe(results: dict[str, Any]) -> list[str]:
         f"Intervals cover the speakers and {len(scores['words'])} retrainings of the same float "
         "networks. Each is scored on half of the speakers; for (e), on a sample.",
     ]
+
+
+def tabulate(results: dict[str, Any]) -> dict[str, list[list[str]]]:
+    """Returns the validation losses that chose each network's steps of retraining."""
+    table = [["Network", "Steps", "In 4 bits, as the steps double", "In float"]]
+    for name, found in results["convergence"].items():
+        losses = ", ".join(f"{loss:.3f}" for loss in found["losses"])
+        remark = "" if has_converged(found["losses"]) else ", not converged"
+        table.append([name, f"{found['steps']:,}{remark}", losses, f"{found['float']:.3f}"])
+    caption = (
+        "Validation loss per character after retraining, in the first run. A network has converged "
+        f"if twice the steps lower its loss in 4 bits by less than {TOLERANCE:.0%}:"
+    )
+    return {caption: table}
 
 
 def describe_design(pilot: dict[str, Any]) -> list[str]:

@@ -31,7 +31,7 @@ MINIATURES = {
         four_bit_hybrid.Plan(four_bit_hybrid.Recipe(2, 8, 2, 2), rate=1e-3, splits=2),
         four_bit_transducer.Plan(RNNT, splits=2, steps=2, rate=1e-3),
     ),
-    "2206.07882": four_bit_fusion.Plan(1, Steps(2, 2, 2, 2, 2), 2, sample_size=2, beams=(1, 2)),
+    "2206.07882": four_bit_fusion.Plan(1, Steps(2, 2, 2, 2, (1, 2)), 2, 2, beams=(1, 2)),
     "2203.15176": REGULARIZERS,
     "2108.10803": REGULARIZERS,
     "2112.01433": dataclasses.replace(self_adjusting.SHORT, splits=2),
