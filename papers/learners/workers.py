@@ -22,6 +22,7 @@ import optax
 from ... import average, delay_by_one, dpsgd, parallelize, replicate, speech, topology
 from ...core import asynchrony, gossip
 from ...core.asynchrony import schemes, stragglers
+from ...core.jax_tools.accelerators import find_platform
 from ...core.training.step import gradient_in_parts
 from ..mapped_runs import map_runs
 from ..recognizers import dblstm
@@ -43,6 +44,9 @@ _SCORED_AT_ONCE = 256  # segments; the loss after each epoch is that of one such
 # Segments of all workers. With 8,192 at once, 64 workers of the papers' size need 69 GB, more than
 # JAX allocates of an H100.
 _MICROBATCH = 2048
+# Segments of one worker, whose activations stay in a CPU's cache. At 16 x 512, taking the workers
+# in turn, in such parts, halves the time of the sweep's network.
+_CPU_MICROBATCH = 32
 _TIMED_ON_A_CPU = 64  # segments
 _HOPELESS = 100.0  # nats; a run with a higher held-out loss is stopped
 
@@ -259,12 +263,12 @@ def train_in_lockstep(run: Any, frames: Any, *, model: Any, scheme: str) -> tupl
         starts, rate = inputs
         optimizer = make_optimizer(scheme, optax.sgd(rate), num_workers)
 
-        def of_worker(weights: Any, state: Any, starts: jax.Array) -> Any:
-            gradients = _gradient(model, frames, positions, weights, starts, num_workers)
+        def of_worker(weights: Any, state: Any, gradients: Any) -> Any:
             updates, state = optimizer.update(gradients, state, weights)
             return optax.apply_updates(weights, updates), state
 
-        return parallelize(of_worker, num_workers)(*carry, starts), None
+        gradients = _gradients_of_all(model, frames, positions, carry[0], starts)
+        return parallelize(of_worker, num_workers)(*carry, gradients), None
 
     def train_epoch(loop: Any) -> Any:
         epoch, carry, curve, _ = loop
@@ -301,8 +305,23 @@ def _init(model: Any, num_features: int, key: jax.Array) -> Any:
     return model.init(key, jnp.zeros((1, SEGMENT, num_features)), jnp.zeros((1, SEGMENT)))
 
 
+def _gradients_of_all(model: Any, frames: Any, positions: Any, weights: Any, starts: Any) -> Any:
+    """Returns each worker's gradient, for its weights and its starts ``[workers, segments]``."""
+    num_workers, num_segments = starts.shape
+    gradient = functools.partial(_gradient, model, frames, positions)
+    if find_platform() == "cpu" and num_segments > _CPU_MICROBATCH:
+        return jax.lax.map(lambda x: gradient(*x, microbatch=_CPU_MICROBATCH), (weights, starts))
+    return parallelize(lambda *x: gradient(*x, num_workers), num_workers)(weights, starts)
+
+
 def _gradient(
-    model: Any, frames: Any, positions: Any, weights: Any, starts: Any, num_workers: int = 1
+    model: Any,
+    frames: Any,
+    positions: Any,
+    weights: Any,
+    starts: Any,
+    num_workers: int = 1,
+    microbatch: int = _MICROBATCH,
 ) -> Any:
     """Returns a worker's gradient, in microbatches if all workers have many segments."""
 
@@ -310,7 +329,7 @@ def _gradient(
         segments = dblstm.take_segments(frames, positions, starts)
         return dblstm.training_loss(model, weights, segments, key), {}
 
-    num_parts = math.gcd(len(starts), math.ceil(num_workers * len(starts) / _MICROBATCH))
+    num_parts = math.gcd(len(starts), math.ceil(num_workers * len(starts) / microbatch))
     unused_key = jax.random.key(0)  # there is no dropout
     return gradient_in_parts(loss, num_parts)(weights, starts, unused_key)[1]
 

@@ -89,6 +89,18 @@ def test_microbatches_give_the_gradient_of_the_whole_batch(training):
     jax.tree.map(lambda *x: np.testing.assert_allclose(*x, atol=1e-6), gradient(1024), gradient(1))
 
 
+def test_workers_in_turn_get_the_gradients_of_their_own_weights_and_segments(training):
+    starts = np.arange(128).reshape(2, 64)
+    data, weights = (training._frames, np.arange(200)), [training._start(n) for n in range(2)]
+    stacked = jax.tree.map(lambda *x: np.stack(x), *weights)
+    found = jax.jit(lambda *x: workers._gradients_of_all(training.model, *x))(
+        *data, stacked, starts
+    )
+    of_one = jax.jit(lambda *x: workers._gradient(training.model, *x))
+    expected = [of_one(*data, weights[n], starts[n]) for n in range(2)]
+    jax.tree.map(lambda x, *y: np.testing.assert_allclose(x, y, atol=1e-6), found, *expected)
+
+
 def test_a_scale_has_all_features_and_the_states_that_its_corpus_allows(data, monkeypatch):
     monkeypatch.setattr(dblstm, "_GENERATED_SPEAKERS", 6)
     recipe = dataclasses.replace(workers.SIZES["paper"][0], layers=1, cells=8, epoch=64)
