@@ -8,6 +8,7 @@ in four bits, and scores half of the test speakers with a wide beam. It also tim
 import dataclasses
 import itertools
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import jax
@@ -91,13 +92,13 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     fusion, beam = _tune(systems, sets.validation, plan), plan.beams[-1]
     runs = trials.seeds(plan.runs)
 
-    def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
-        return _score_systems(systems, list(POLICIES), sets.test.half(run), run, beam, fusion)
+    def score(search: tuple[int, Fusion], runs: list[int]) -> Iterator[dict[str, Any]]:
+        return _score_runs(systems, list(POLICIES), {x: sets.test.half(x) for x in runs}, *search)
 
     def sweep(run: int, size: int, beams: tuple[int, ...], fusion: Fusion) -> dict[str, Any]:
         return _sweep_beams(systems, sets.test.half(run).sample(size, run), run, beams, fusion)
 
-    scores = systems.trials.each("test runs", score, [(run, beam, fusion) for run in runs])
+    scores = systems.trials.each_mapped("test runs", score, [((beam, fusion), x) for x in runs])
     cases = [(run, plan.sample_size, plan.beams, fusion) for run in runs]
     return {
         "data": sets.describe(),
@@ -117,12 +118,12 @@ def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     convergence = systems.convergence
     fusion = _tune(systems, sets.validation, FULL)
 
-    def score(run: int, beam: int, fusion: Fusion) -> dict[str, Any]:
-        return _score_systems(systems, list(_COMPARED), sets.validation, run, beam, fusion)
+    def score(search: tuple[int, Fusion], runs: list[int]) -> Iterator[dict[str, Any]]:
+        return _score_runs(systems, list(_COMPARED), dict.fromkeys(runs, sets.validation), *search)
 
-    cases = [(run, FULL.beams[-1], fusion) for run in trials.seeds(PILOT_RUNS)]
+    cases = [((FULL.beams[-1], fusion), run) for run in trials.seeds(PILOT_RUNS)]
     return {
-        "scores": by_key(systems.trials.each("pilot runs", score, cases)),
+        "scores": by_key(systems.trials.each_mapped("pilot runs", score, cases)),
         "weights": list(fusion),
         "convergence": convergence,
         "runs": FULL.runs,
@@ -155,14 +156,16 @@ def _count_errors(recognizer: speech.SpeechRecognizer, scored: Scored) -> np.nda
     return scored.count_errors([transcription.text for transcription in heard])
 
 
-def _score_systems(
-    systems: Systems, names: list[str], scored: Scored, run: int, beam: int, fusion: Fusion
-) -> dict[str, Any]:
-    """Returns each speaker's "words", and each system's errors in them."""
-    results = {"words": scored.count_words()}
-    for name in names:
-        results[name] = _count_errors(systems.load(POLICIES[name], run, beam, fusion), scored)
-    return results
+def _score_runs(
+    systems: Systems, names: list[str], scored_by_run: dict[int, Scored], beam: int, fusion: Fusion
+) -> Iterator[dict[str, Any]]:
+    """Yields for each run each speaker's "words", and each system's errors in them."""
+    systems.retrain_together([POLICIES[name] for name in names], list(scored_by_run))
+    for run, scored in scored_by_run.items():
+        results = {"words": scored.count_words()}
+        for name in names:
+            results[name] = _count_errors(systems.load(POLICIES[name], run, beam, fusion), scored)
+        yield results
 
 
 def _sweep_beams(

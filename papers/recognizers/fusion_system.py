@@ -12,21 +12,28 @@ many as it needs to converge in four bits, by its validation loss.
 import dataclasses
 import functools
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 import jax
 import numpy as np
-import optax
 
 from ... import quantize, speech
 from ..trials import Trials
 from .fusion_data import SpeechAndText
-
-Variables = dict[str, Any]
-Inputs = tuple[Any, ...]  # of a network: a batch of labels, after frames and paddings for the RNN-T
-Loss = Callable[[Variables, Any, Inputs, Any], jax.Array]
+from .fusion_training import (
+    Inputs,
+    Loss,
+    Recordings,
+    Run,
+    Text,
+    Variables,
+    ctc_loss,
+    language_model_loss,
+    train,
+    transducer_loss,
+)
 
 TRANSDUCER = speech.TransducerConfig(
     encoder_layers=2,
@@ -49,15 +56,12 @@ TAILORED = "int4_paper"  # the policy under which convergence is judged
 BATCH_SECONDS = 64  # at most, with padding; that leaves two recordings of LibriSpeech
 PEAK_RATE = 1e-2
 RETRAINING_RATE = 3e-3
-CTC_WEIGHT = 0.3  # of the auxiliary loss, as in `gossamer train transducer`
-BAND = 8  # label prefixes per frame; the whole lattice of 16 s would take most of a step's time
 # Retraining has converged if twice the steps lower the validation loss by less than this share. The
 # same share of a WER of 30% is under half of the 1.3 points that the claim on accuracy allows.
 TOLERANCE = 0.02
 
-_TEXT_BATCH = 16, 80  # lines, and characters of a line
+_LINES = 16  # of a batch of text
 _VALIDATION_BATCHES = 16  # of text; about as many characters as the validation transcripts have
-_ADAM = optax.chain(optax.clip_by_global_norm(5.0), optax.scale_by_adam(b2=0.98))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,6 +73,17 @@ class Steps:
     external: int
     source: int
     retraining: tuple[int, ...]  # the lengths that a network may get, each twice the one before
+
+    @property
+    def most(self) -> int:
+        """The steps of the longest stage."""
+        return max(self.ctc, self.transducer, self.external, self.source, *self.retraining)
+
+    def stages_of(self, name: str) -> dict[Loss, int]:
+        """Returns the steps of each loss with which a network trains from scratch, in order."""
+        if name == "transducer":
+            return {ctc_loss: self.ctc, transducer_loss: self.transducer}
+        return {language_model_loss: getattr(self, name)}
 
 
 class Fusion(NamedTuple):
@@ -91,6 +106,8 @@ class Systems:
         for name, config in LANGUAGE_MODELS.items():
             self.models[name] = speech.LanguageModel(config, num_labels)
         self._texts = {"external": data.outside_text, "source": " ".join(self.corpus.train.texts)}
+        self._data = functools.cache(self._put_on_device)
+        self._draws = functools.cache(self._draw)
 
     def load(
         self, policy: str | None, run: int, beam: int, fusion: Fusion
@@ -108,9 +125,14 @@ class Systems:
         path = self.trials.folder / f"{name}-{policy or 'float'}-{run}.safetensors"
         if path.exists():
             return path
-        variables = self._retrain_for(self.convergence[name]["steps"], name, policy, run)
+        (variables,) = self._retrain_for(self.convergence[name]["steps"], name, policy, [run])
         speech.save(path, self._with_policy(name, policy), variables, self.corpus)
         return path
+
+    def retrain_together(self, policies: Collection[str | None], runs: Sequence[int]) -> None:
+        """Retrains all networks of some systems ahead of `load`, so that their runs are mapped."""
+        for name, policy in itertools.product(self.models, policies):
+            self._retrain_for(self.convergence[name]["steps"], name, policy, runs)
 
     @functools.cached_property
     def convergence(self) -> dict[str, dict[str, Any]]:
@@ -138,26 +160,35 @@ class Systems:
 
     def _validate(self, name: str, policy: str | None, steps: int) -> float:
         """Returns a network's mean loss on validation data, after the first run's retraining."""
-        variables = self._retrain_for(steps, name, policy, self.trials.first_seed)
+        (variables,) = self._retrain_for(steps, name, policy, [self.trials.first_seed])
         if name == "transducer":
-            batches = self._read_speech("dev", seed=0, num_epochs=1)
+            batches = (Recordings.of(x).as_inputs() for x in self._read_frames("dev"))
         else:
-            labels = self.corpus.vocabulary.encode(" ".join(self.corpus.dev.texts))
-            batches = itertools.islice(_draw_lines(labels, seed=0), _VALIDATION_BATCHES)
+            text = Text(self.corpus.vocabulary.encode(" ".join(self.corpus.dev.texts)))
+            batches = map(text.take, text.draw_starts(_VALIDATION_BATCHES, _LINES, seed=0))
         model = self._with_policy(name, policy)
+        variables = jax.device_put(variables)  # once, and not with each batch
         return float(np.mean([_evaluate(_loss_of(name), model, variables, x) for x in batches]))
 
-    def _retrain_for(self, steps: int, name: str, policy: str | None, run: int) -> Variables:
-        def compute() -> Variables:
-            model = self._with_policy(name, policy)
-            variables = self.trials.arrays(name, lambda: self.pretrain(name))
-            batches = self._read_batches(name, seed=run + 1)
-            calibration = next(batches)
-            if policy is not None:
-                variables = _calibrate(model, variables, calibration)
-            return train(_loss_of(name), model, variables, batches, RETRAINING_RATE, steps, run + 1)
+    def _retrain_for(
+        self, steps: int, name: str, policy: str | None, runs: Sequence[int]
+    ) -> list[Variables]:
+        model = self._with_policy(name, policy)
 
-        return self.trials.arrays((name, policy, run, steps), compute)
+        def prepare(variables: Variables, run: int) -> Run:
+            draws = self._draws(name, 1 + max(self.steps.retraining), seed=run + 1)
+            if policy is not None:
+                variables = _calibrate(model, variables, self._data(name).take(draws[0]))
+            return Run(variables, draws[1:], seed=run + 1)
+
+        def compute(missing: list[int]) -> Iterator[Variables]:
+            in_float = self.trials.arrays(name, lambda: self.pretrain(name))
+            prepared = (prepare(in_float, run) for run in missing)
+            schedule = {"steps": steps, "most_steps": self.steps.most}
+            data, rate = self._data(name), RETRAINING_RATE
+            return train(_loss_of(name), model, data, prepared, peak_rate=rate, **schedule)
+
+        return self.trials.arrays_of_each((name, policy, steps), compute, runs)
 
     def _with_policy(self, name: str, policy: str | None) -> Any:
         if policy is None:
@@ -167,36 +198,47 @@ class Systems:
 
     def pretrain(self, name: str) -> Variables:
         """Trains a network from scratch, in float."""
-        model, seed = self.models[name], self.trials.first_seed
-        batches = self._read_batches(name, seed)
-        variables = jax.jit(model.init)(jax.random.key(seed), *next(batches))
-        if name != "transducer":
-            steps = getattr(self.steps, name)
-            return train(language_model_loss, model, variables, batches, PEAK_RATE, steps, seed)
-        for loss, steps in (ctc_loss, self.steps.ctc), (transducer_loss, self.steps.transducer):
-            variables = train(loss, model, variables, batches, PEAK_RATE, steps, seed)
+        model, data, seed = self.models[name], self._data(name), self.trials.first_seed
+        stages = self.steps.stages_of(name)
+        draws = self._draws(name, 1 + sum(stages.values()), seed)
+        variables = jax.jit(model.init)(jax.random.key(seed), *data.take(draws[0]))
+        first = 1  # Each stage continues with the batches that the one before has left.
+        for loss, steps in stages.items():
+            run = Run(variables, draws[first:], seed)
+            schedule = {"steps": steps, "most_steps": self.steps.most}
+            (variables,) = train(loss, model, data, [run], peak_rate=PEAK_RATE, **schedule)
+            first += steps
         return variables
 
-    def _read_batches(self, name: str, seed: int) -> Iterator[Inputs]:
+    def _put_on_device(self, name: str) -> Any:
+        """Returns a network's training data: `Recordings` or a `Text`."""
+        if name == "transducer":
+            return jax.device_put(Recordings.collect(self._read_frames("train")))
+        return jax.device_put(Text(self.corpus.vocabulary.encode(self._texts[name])))
+
+    def _draw(self, name: str, steps: int, seed: int) -> np.ndarray:
+        """Returns the draws ``[steps, batch]`` of a network's training batches."""
         if name != "transducer":
-            return _draw_lines(self.corpus.vocabulary.encode(self._texts[name]), seed)
-        return self._read_speech("train", seed)
+            return self._data(name).draw_starts(steps, _LINES, seed)
+        batches = itertools.islice(self._read_speech("train", seed=seed), steps)
+        return np.stack([batch["index"] for batch in batches])
+
+    def _read_frames(self, split: Literal["train", "dev"]) -> Iterator[dict[str, Any]]:
+        return self._read_speech(split, frozen_encoder=TRANSDUCER.trunk, num_epochs=1)
 
     def _read_speech(
-        self, split: Literal["train", "dev"], seed: int, num_epochs: int | None = None
-    ) -> Iterator[Inputs]:
-        batches = speech.batches(
+        self, split: Literal["train", "dev"], **options: Any
+    ) -> Iterator[dict[str, Any]]:
+        return speech.batches(
             self.corpus,
             split,
             batch_size=16,
             batch_seconds=BATCH_SECONDS,
+            row_multiple=1,  # Devices share the runs, and not a batch.
             num_buckets=1,
-            frozen_encoder=TRANSDUCER.trunk,
-            seed=seed,
-            num_epochs=num_epochs,
             num_readers=0,
+            **options,
         )
-        return ((np.float32(x["frames"]), x["frame_paddings"], x["labels"]) for x in batches)
 
 
 def has_converged(losses: Sequence[float]) -> bool:
@@ -206,71 +248,6 @@ def has_converged(losses: Sequence[float]) -> bool:
 
 def _loss_of(name: str) -> Loss:
     return transducer_loss if name == "transducer" else language_model_loss
-
-
-def _draw_lines(labels: np.ndarray, seed: int) -> Iterator[Inputs]:
-    """Yields batches of random passages of a text, which ignore the ends of sentences."""
-    num_lines, width = _TEXT_BATCH
-    generator = np.random.default_rng(seed)
-    while True:
-        starts = generator.integers(len(labels), size=(num_lines, 1))
-        yield (labels.take(starts + np.arange(width), mode="wrap"),)
-
-
-def language_model_loss(variables: Variables, model: Any, inputs: Inputs, _: Any) -> jax.Array:
-    """Returns the cross entropy per character."""
-    (labels,) = inputs
-    logits = model.apply(variables, labels)[:, :-1]
-    return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean()
-
-
-def ctc_loss(variables: Variables, model: Any, inputs: Inputs, key: Any) -> jax.Array:
-    """Returns the encoder's CTC loss per character."""
-    frames, paddings, labels = inputs
-    network = model.bind(variables, rngs={"dropout": key})
-    encoded, paddings = network.encode(frames, paddings, deterministic=False)
-    losses = speech.ctc_loss(network.connect(encoded), paddings, labels, labels == 0)
-    return losses.sum() / (labels > 0).sum()
-
-
-def transducer_loss(variables: Variables, model: Any, inputs: Inputs, key: Any) -> jax.Array:
-    """Returns the RNN-T loss per character, with the auxiliary CTC loss; no key, no dropout."""
-    frames, paddings, labels = inputs
-    network = model.bind(variables, rngs=None if key is None else {"dropout": key})
-    encoded, paddings = network.encode(frames, paddings, deterministic=key is None)
-    predicted = network.predict(labels, deterministic=key is None)
-    targets = paddings, labels, labels == 0
-    ctc_logits = network.connect(encoded)
-    band = {"centers": speech.ctc_centers(ctc_logits, *targets), "width": BAND}
-    losses = speech.banded_transducer_loss(network.join, encoded, predicted, *targets, **band)
-    losses += CTC_WEIGHT * speech.ctc_loss(ctc_logits, *targets)
-    return losses.sum() / (labels > 0).sum()
-
-
-def train(
-    loss: Loss,
-    model: Any,
-    variables: Variables,
-    batches: Iterator[Inputs],
-    peak_rate: float,
-    steps: int,
-    seed: int,
-) -> Variables:
-    """Trains with Adam, whose learning rate rises for a tenth of the steps and then falls to 0."""
-    rates = np.interp(range(steps), [-1, steps / 10, steps], [0, peak_rate, 0])
-    keys = jax.random.split(jax.random.key(seed), steps)
-    state = jax.jit(_ADAM.init)(variables)
-    for rate, key in zip(rates.astype(np.float32), keys, strict=True):
-        variables, state = _step(loss, model, variables, state, next(batches), key, rate)
-    return jax.device_get(variables)
-
-
-@functools.partial(jax.jit, static_argnums=(0, 1))  # all runs of a network share one compilation
-def _step(
-    loss: Loss, model: Any, variables: Variables, state: Any, inputs: Inputs, key: Any, rate: Any
-) -> tuple[Variables, Any]:
-    updates, state = _ADAM.update(jax.grad(loss)(variables, model, inputs, key), state)
-    return jax.tree.map(lambda x, update: x - rate * update, variables, updates), state
 
 
 @functools.partial(jax.jit, static_argnums=(0, 1))
