@@ -39,7 +39,7 @@ class _Arguments:
     hours."""
     scale: Literal["medium", "paper"] | None = None
     """Run a larger experiment, for a GPU or TPU, and first estimate its time. `paper` has the
-    paper's network, batch size and workers. Not for 2206.07882 and the two physics papers."""
+    paper's network, batch size and workers. Not for the two physics papers."""
     pilot: bool = False
     """Run the pilot instead, which tunes the methods and estimates the full experiment's power on
     validation data."""

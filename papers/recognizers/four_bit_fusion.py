@@ -23,14 +23,16 @@ from ..trials import Trials, by_key
 from . import fusion_data
 from .fusion_data import Scored
 from .fusion_system import (
-    BATCH_SECONDS,
+    SMALL,
     TAILORED,
     TOLERANCE,
-    TRANSDUCER,
+    TRUNK,
     Fusion,
+    Recipe,
     Steps,
     Systems,
     has_converged,
+    time_one_step,
 )
 from .speaker_intervals import over_splits, predict_power
 
@@ -44,6 +46,8 @@ class Plan:
     runs: int  # of retraining; two together score every test speaker
     sample_size: int  # recordings on which the weights are tuned, and each run times the beams
     beams: tuple[int, ...] = (1, 2, 4, 8, 16)  # the claims are tested with the last
+    recipe: Recipe = SMALL
+    sentences: int = fusion_data.MOST_SENTENCES  # the most outside text
 
 
 SHORT = Plan(minutes=10, steps=Steps(150, 200, 200, 100, (20,)), runs=4, sample_size=12)
@@ -55,9 +59,49 @@ FULL = Plan(
     sample_size=16,
     beams=(1, 4, 16),
 )
+_ASSUMED = "2103.09935"  # the paper whose networks we take this one to have
+# The batches and rates of the scales are our choice, and untuned.
+_MEDIUM = Recipe(
+    transducer=dataclasses.replace(speech.TransducerConfig.preset("small"), trunk=TRUNK),
+    external=speech.LanguageModelConfig(layers=2, size=512, embedding_size=64),
+    source=speech.LanguageModelConfig(size=160, embedding_size=32),  # as the predictor
+    recordings=32,
+    batch_seconds=32 * 20,  # LibriSpeech's recordings are shorter, so all 32 stay.
+    lines=64,
+    peak_rate=2e-3,
+    retraining_rate=6e-4,
+)
+_LARGE = Recipe(
+    transducer=dataclasses.replace(speech.TransducerConfig.preset(_ASSUMED), trunk=TRUNK),
+    external=speech.LanguageModelConfig.preset("external"),
+    source=speech.LanguageModelConfig.preset("source"),
+    recordings=64,
+    batch_seconds=64 * 20,
+    lines=128,
+    peak_rate=5e-4,
+    retraining_rate=1.5e-4,
+)
+SCALES = {
+    "medium": dataclasses.replace(
+        FULL,
+        minutes=10 * 60,
+        steps=Steps(500, 4000, 8000, 1000, retraining=(500, 1000, 2000)),
+        sample_size=64,
+        recipe=_MEDIUM,
+        sentences=200_000,
+    ),
+    "paper": dataclasses.replace(
+        FULL,
+        minutes=50 * 60,  # Their frames lie on the device.
+        steps=Steps(2000, 8000, 20_000, 2000, retraining=(1000, 2000, 4000)),
+        sample_size=64,
+        recipe=_LARGE,
+        sentences=1_000_000,
+    ),
+}
 CAPTION = (
     "WER and CPU time against beam width, on a sample of the test recordings. Times are those of "
-    "our small networks, without the frozen encoder."
+    "this experiment's networks, without the frozen encoder."
 )
 CHANGED_RULES = (
     "Our first design had one encoder layer, in 4 bits, and trained for 900 steps in float and 120 "
@@ -86,8 +130,8 @@ _PAPERS_LABELS = 46
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     """Measures word errors as ``[run][speaker]``, and the CPU times of all beam widths."""
-    sets = fusion_data.load(data, plan.minutes)
-    systems = Systems(sets, plan.steps, trials)
+    sets = fusion_data.load(data, plan.minutes, plan.sentences)
+    systems = Systems(sets, plan.recipe, plan.steps, trials)
     convergence = systems.convergence  # first, or other trials would count its CPU time again
     fusion, beam = _tune(systems, sets.validation, plan), plan.beams[-1]
     runs = trials.seeds(plan.runs)
@@ -111,10 +155,23 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     }
 
 
+def estimate_seconds(plan: Plan) -> float:
+    """Estimates the time of all training on one device, if no network converges early."""
+    *shorter, longest = plan.steps.retraining
+    # The first run also tries the shorter lengths. Naive steps count as tailored ones.
+    in_4_bits = sum(shorter) + plan.runs * (len(POLICIES) - 1) * longest
+    seconds = 0.0
+    for name in "transducer", "external", "source":
+        in_float = sum(plan.steps.stages_of(name).values()) + plan.runs * longest
+        seconds += in_float * time_one_step(plan.recipe, name, None)
+        seconds += in_4_bits * time_one_step(plan.recipe, name, TAILORED)
+    return seconds
+
+
 def pilot(data: str | None, trials: Trials) -> dict[str, Any]:
     """Chooses the fusion weights, and measures the scatter of (a), on the validation speakers."""
-    sets = fusion_data.load(data, FULL.minutes)
-    systems = Systems(sets, FULL.steps, trials)
+    sets = fusion_data.load(data, FULL.minutes, FULL.sentences)
+    systems = Systems(sets, FULL.recipe, FULL.steps, trials)
     convergence = systems.convergence
     fusion = _tune(systems, sets.validation, FULL)
 
@@ -202,7 +259,7 @@ def _compress_large_system() -> float:
         return deploy_variables(policy, variables)["params"]
 
     def deploy_all() -> list[Any]:
-        config = speech.TransducerConfig.preset("2103.09935")
+        config = speech.TransducerConfig.preset(_ASSUMED)
         networks = [deploy(speech.Transducer(config, _PAPERS_LABELS), *frames, labels)]
         for name in "source", "external":
             config = speech.LanguageModelConfig.preset(name)
@@ -308,17 +365,27 @@ def compare(results: dict[str, Any]) -> list[Row]:
 
 
 def compare_sizes(plan: Plan) -> list[Row]:
-    """Returns what is in 4 bits, and how long it trains."""
-    steps = plan.steps
+    """Returns the largest networks, what is in 4 bits, and how long it trains."""
+    steps, recipe = plan.steps, plan.recipe
     retraining = "until it converges, at most " * (len(steps.retraining) > 1)
+
+    def describe_layers(recipe: Recipe) -> str:
+        encoder = f"{recipe.transducer.encoder_layers} x {recipe.transducer.encoder_size}"
+        return f"{encoder} per direction; {recipe.external.layers} x {recipe.external.size:,}"
+
     return [
+        Row(
+            "Layers x cells of encoder; of external model",
+            f"we assume {describe_layers(_LARGE)}",
+            describe_layers(recipe),
+        ),
         Row(
             "In 4 bits",
             "the RNN-T and its language models",
-            f"the same, but for a frozen encoder and the first of {TRANSDUCER.encoder_layers} "
-            "layers above it",
+            f"the same, but for a frozen encoder and the first of "
+            f"{recipe.transducer.encoder_layers} layers above it",
         ),
-        Row("Batch of the RNN-T", UNREAD, f"at most {BATCH_SECONDS} seconds"),
+        Row("Batch of the RNN-T", UNREAD, f"at most {recipe.batch_seconds:,} seconds"),
         Row("Steps of the RNN-T in float", UNREAD, f"{steps.ctc + steps.transducer:,}"),
         Row("Steps of each network in 4 bits", UNREAD, f"{retraining}{steps.retraining[-1]:,}"),
     ]

@@ -13,7 +13,7 @@ from ... import speech
 from ...core import read_text
 
 MANIFEST, TEXT = "recordings.tsv", "text.txt"  # the files of a data folder
-_MOST_SENTENCES = 50_000  # of outside text; twice what the external model has time to read
+MOST_SENTENCES = 50_000  # of outside text; twice what the full plan has time to read
 _PADDED_SHARE = 0.05  # of the training recordings, the longest, are left out to shorten batches
 
 
@@ -84,13 +84,16 @@ class SpeechAndText:
             yield from (utterance.waveform for utterance in split)
 
 
-def load(data: str | None, most_minutes: float) -> SpeechAndText:
+def load(
+    data: str | None, most_minutes: float, most_sentences: int = MOST_SENTENCES
+) -> SpeechAndText:
     """Reads a folder with `MANIFEST` and `TEXT`, a manifest, or by default the bundled prompts.
 
     Args:
         data: the path of the folder or manifest. Without `TEXT`, the transcripts of all training
             recordings are the outside text. The transducer always learns at most half of those.
         most_minutes: of training speech. At most half as much is tested, and a fifth validated.
+        most_sentences: of outside text.
     """
     manifest, sentences = data or "prompts", None
     if data is not None and any((Path(data) / name).exists() for name in (MANIFEST, TEXT)):
@@ -111,7 +114,8 @@ def load(data: str | None, most_minutes: float) -> SpeechAndText:
             f"{manifest} needs `train` recordings, and two speakers each in `dev` and `test`; mark "
             "them in the columns `split` and `speaker`."
         )
-    outside_text = _as_transcript(corpus.train.texts if sentences is None else sentences, corpus)
+    sentences = corpus.train.texts if sentences is None else sentences
+    outside_text = _as_transcript(sentences, most_sentences, corpus)
     if not outside_text:
         raise ValueError(f"{TEXT} in {data} has no word in the transcripts' letters; use English.")
 
@@ -133,9 +137,9 @@ def _with_speakers(corpus: speech.Corpus, split: Any) -> Scored:
     return Scored(split, numbers, len(distinct))
 
 
-def _as_transcript(sentences: Sequence[str], corpus: speech.Corpus) -> str:
+def _as_transcript(sentences: Sequence[str], most: int, corpus: speech.Corpus) -> str:
     """Joins random sentences to one line of lowercase words, in the corpus's characters."""
-    chosen = np.random.default_rng(0).permutation(len(sentences))[:_MOST_SENTENCES]
+    chosen = np.random.default_rng(0).permutation(len(sentences))[:most]
     text = " ".join(sentences[index] for index in chosen.tolist())
     words = re.findall(
         r"\w+(?:'\w+)*", text.lower().replace("\N{RIGHT SINGLE QUOTATION MARK}", "'")

@@ -78,10 +78,19 @@ class Run(NamedTuple):
     seed: int  # of the dropout
 
 
-def language_model_loss(variables: Variables, model: Any, inputs: Inputs, _: Any) -> jax.Array:
-    """Returns the cross entropy per character."""
+class Schedule(NamedTuple):
+    """A learning rate that rises for a tenth of the steps, and then falls to 0."""
+
+    peak_rate: float
+    steps: int
+    most_steps: int  # Rates and draws are padded to it, so that all lengths share one compilation.
+
+
+def language_model_loss(variables: Variables, model: Any, inputs: Inputs, key: Any) -> jax.Array:
+    """Returns the cross entropy per character; no key, no dropout."""
     (labels,) = inputs
-    logits = model.apply(variables, labels)[:, :-1]
+    rngs = None if key is None else {"dropout": key}
+    logits = model.apply(variables, labels, deterministic=key is None, rngs=rngs)[:, :-1]
     return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean()
 
 
@@ -109,19 +118,10 @@ def transducer_loss(variables: Variables, model: Any, inputs: Inputs, key: Any) 
 
 
 def train(
-    loss: Loss,
-    model: Any,
-    data: Recordings | Text,
-    runs: Iterable[Run],
-    *,
-    peak_rate: float,
-    steps: int,
-    most_steps: int,
+    loss: Loss, model: Any, data: Recordings | Text, runs: Iterable[Run], schedule: Schedule
 ) -> Iterator[Variables]:
-    """Trains with Adam, whose learning rate rises for a tenth of the steps and then falls to 0.
-
-    Rates and draws are padded to `most_steps`, so that runs of all lengths share one compilation.
-    """
+    """Trains with Adam, and yields the variables of each run."""
+    peak_rate, steps, most_steps = schedule
     rates = np.interp(range(most_steps), [-1, steps / 10, steps], [0, peak_rate, 0])
     shared = data, np.float32(rates), np.int32(steps)
 

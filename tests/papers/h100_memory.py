@@ -16,9 +16,12 @@ from gossamer.language.hub import _families, bert
 from gossamer.papers.learners import scalecom, self_adjusting, self_adjusting_trials, tasks, workers
 from gossamer.papers.recognizers import (
     dblstm,
+    four_bit_fusion,
     four_bit_hybrid,
     four_bit_hybrid_trials,
     four_bit_transducer,
+    fusion_system,
+    fusion_training,
     predictor_noise,
     rnnt,
 )
@@ -107,6 +110,22 @@ def float_transducer():
 def four_bit_rnnt():
     plan = four_bit_transducer.SCALES["paper"]
     return _transducer(plan.setup, plan.batch, four_bit_transducer.RECIPE)
+
+
+def fused_transducer():
+    plan = four_bit_fusion.SCALES["paper"]
+    recipe, steps = plan.recipe, plan.steps.most
+    model = fusion_system.with_policy(recipe.make_models(46)["transducer"], fusion_system.TAILORED)
+
+    def make_arguments():
+        key, draws = jax.random.key(0), jnp.zeros((steps, recipe.recordings), int)
+        # Each lasts 12 s, as in LibriSpeech, and is padded to 20.
+        data = fusion_system.make_recordings(recipe, plan.minutes * 60 // 12)
+        variables = model.init(key, *data.take(draws[0, :1]))
+        return (variables, draws, key), (data, jnp.zeros(steps), jnp.int32(steps))
+
+    options = {"loss": fusion_training.transducer_loss, "model": model}
+    return functools.partial(fusion_training.take_steps, **options), make_arguments
 
 
 def roberta():

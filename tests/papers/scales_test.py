@@ -13,9 +13,11 @@ import pytest
 from gossamer.papers import catalog, report, timing
 from gossamer.papers.learners import asynchronous, scalecom, self_adjusting, tasks, workers
 from gossamer.papers.recognizers import (
+    four_bit_fusion,
     four_bit_hybrid,
     four_bit_transducer,
     four_bits,
+    fusion_system,
     length_and_smoothing,
     predictor_noise,
     rnnt,
@@ -47,6 +49,19 @@ def test_the_largest_scale_has_the_papers_sizes(number, quantities):
         sizes = (x.removeprefix("up to ").removesuffix(" steps") for x in (row.paper, row.ours))
         published, ours = (x.split(", ")[0] if "steps" in row.ours else x for x in sizes)
         assert ours == published
+
+
+@pytest.mark.release
+def test_the_largest_fused_system_has_the_weights_that_we_assume():
+    recipe = report.find_scale(catalog.find("2206.07882"), "paper").recipe
+    inputs = jax.eval_shape(lambda: fusion_system.make_recordings(recipe, 1).as_inputs())
+    millions = {}
+    for name, model in recipe.make_models(46).items():
+        arguments = inputs if name == "transducer" else inputs[-1:]
+        weights = jax.tree.leaves(jax.eval_shape(model.init, jax.random.key(0), *arguments))
+        millions[name] = round(sum(x.size for x in weights) / 1e6)
+    # arXiv:2103.09935 has 57, 84 and 5; the frozen encoder's frames are wider than its features.
+    assert millions == {"transducer": 58, "external": 84, "source": 5}
 
 
 @pytest.fixture
@@ -114,6 +129,27 @@ def test_the_estimate_of_four_bits_counts_both_networks():
 
 @pytest.mark.release
 @pytest.mark.usefixtures("half_a_second")
+def test_the_estimate_of_fusion_counts_three_networks_and_all_lengths():
+    largest = four_bit_fusion.SCALES["paper"]
+    narrow = {"encoder_layers": 2, "encoder_size": 8, "predictor_size": 8, "joiner_size": 8}
+    language_model = dataclasses.replace(largest.recipe.source, size=8, embedding_size=8)
+    recipe = dataclasses.replace(
+        largest.recipe,
+        transducer=dataclasses.replace(largest.recipe.transducer, **narrow),
+        external=language_model,
+        source=language_model,
+        batch_seconds=32,
+    )
+    steps = fusion_system.Steps(1, 2, 30, 400, retraining=(5, 10))
+    plan = dataclasses.replace(largest, recipe=recipe, steps=steps)
+    retraining = 5 + 4 * 3 * 10  # 4 runs of 3 systems
+    # A CPU times 2 of 64 recordings, and 16 of 128 lines.
+    timed_steps = (3 + retraining) * 32 + (30 + 400 + 2 * retraining) * 8
+    assert four_bit_fusion.estimate_seconds(plan) == pytest.approx(0.5 * timed_steps)
+
+
+@pytest.mark.release
+@pytest.mark.usefixtures("half_a_second")
 def test_the_estimate_of_spans_counts_all_texts(needs_hub):
     plan = verdicts.Plan(experiment.Setup(64, classifier.Recipe(layers=1)), seeds=5)
     with needs_hub():  # A CPU times 8 texts.
@@ -132,6 +168,7 @@ def test_the_estimate_of_spans_counts_all_texts(needs_hub):
         "four_bit_dblstm",
         "four_bit_rnnt",
         "float_transducer",
+        "fused_transducer",
         "roberta",
     ],
 )

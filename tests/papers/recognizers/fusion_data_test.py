@@ -44,6 +44,13 @@ def test_outside_text_keeps_the_words_that_training_transcripts_can_spell(data):
 
 
 @pytest.mark.slow
+def test_the_outside_text_has_at_most_so_many_sentences(tmp_path):
+    write_data(tmp_path, text="one\ntwo\nzero")
+    data = fusion_data.load(str(tmp_path), most_minutes=1, most_sentences=2)
+    assert len(data.outside_text.split()) == 2
+
+
+@pytest.mark.slow
 def test_without_a_text_the_external_model_reads_more_than_the_transducer_hears(tmp_path):
     write_data(tmp_path)
     data = fusion_data.load(str(tmp_path / fusion_data.MANIFEST), most_minutes=1)
