@@ -25,6 +25,9 @@ MEANT = {"OPTIONS": "", "...": "", "POLICY": "int4_paper", "ENGINE": "shard_map"
 def read_commands(path, program):
     """The words behind a program's name, of every line that calls it."""
     text = re.sub(r"\\+\n\s*", "", path.read_text(encoding="utf-8"))
+    # A page may put the options that its commands share into a variable of the shell.
+    for name, options in re.findall(r'^ +([A-Z]+)="(--[^"]*)"$', text, flags=re.MULTILINE):
+        text = text.replace(f"${name}", " ".join(options.split()))
     for line in re.findall(rf"^\s*(?:\w+=\S+ |srun )*{program} (.*)$", text, flags=re.MULTILINE):
         # What a command is for stands behind it.
         call = re.split(r"\s{3,}|\s+#|\s[|&>]+\s|;|\"\"\"", line)[0]
