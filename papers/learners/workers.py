@@ -311,7 +311,8 @@ def _gradients_of_all(model: Any, frames: Any, positions: Any, weights: Any, sta
     gradient = functools.partial(_gradient, model, frames, positions)
     if find_platform() == "cpu" and num_segments > _CPU_MICROBATCH:
         return jax.lax.map(lambda x: gradient(*x, microbatch=_CPU_MICROBATCH), (weights, starts))
-    return parallelize(lambda *x: gradient(*x, num_workers), num_workers)(weights, starts)
+    of_worker = functools.partial(gradient, num_workers=num_workers)
+    return parallelize(of_worker, num_workers)(weights, starts)
 
 
 def _gradient(
