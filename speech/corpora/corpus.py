@@ -163,8 +163,6 @@ class Corpus:
     train_words: tuple[tuple[Word, ...], ...] = ()  # of each training utterance, if aligned
     has_splits: bool = True  # whether the manifest assigns the splits
     prepared: pathlib.Path | None = None  # see `records.Prepared.folder`
-    # Of each of `rows`, if its preparation has taken them; see `learned.find_sources`.
-    fingerprints: Sequence[str] = dataclasses.field(default=(), repr=False, compare=False)
     # By an utterance's name, a number for its file and channel.
     sides: Mapping[str, int] = dataclasses.field(default_factory=dict, repr=False, compare=False)
     # How `open_data` read and split it. A saved model holds this, so that `gossamer evaluate` takes
@@ -174,6 +172,8 @@ class Corpus:
     rows: Sequence[records.Row] = dataclasses.field(default=(), repr=False, compare=False)
     speakers: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False, compare=False)
     features: Features | None = None  # as stated to `open_data`; `save` stores them
+    # Of each of `rows`, if its preparation has taken them; see `learned.find_sources`.
+    fingerprints: Sequence[str] = dataclasses.field(default=(), repr=False, compare=False)
 
     def __post_init__(self) -> None:
         """Raises `ValueError` if the features are those of another sample rate."""
