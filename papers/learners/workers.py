@@ -45,7 +45,7 @@ _SCORED_AT_ONCE = 256  # segments; the loss after each epoch is that of one such
 # JAX allocates of an H100.
 _MICROBATCH = 2048
 # Segments of one worker, whose activations stay in a CPU's cache. At 16 x 512, taking the workers
-# in turn, in such parts, halves the time of the sweep's network.
+# in turn, in such parts, halves the sweep's time on a Xeon, and saves a tenth on a Zen 1.
 _CPU_MICROBATCH = 32
 _TIMED_ON_A_CPU = 64  # segments
 _HOPELESS = 100.0  # nats; a run with a higher held-out loss is stopped
