@@ -69,7 +69,7 @@ def four_bit_lstms(number):
     return [
         f"{our_figure(number, 'RNN-T: WER in float'):.0f}% WER",
         with_interval(estimate(number, "first layer in float"), " points"),
-        f"quantization {estimate(number, 'makes an RNN-T').value:.1f}",
+        f"without retraining {estimate(number, 'makes an RNN-T').value:.1f}",
     ]
 
 
@@ -137,9 +137,12 @@ def scalecom(number):
         dense, sparse = (select(percents, f"-{x}-b{batch}-") for x in ("ssgd", method))
         return np.mean(dense) - np.mean(sparse)
 
-    # The paper turns the low-pass filter on for large batches.
-    losses = loss("clt_k_65", 1), loss("clt_k_65_all", 1), loss("scalecom_65_all", 8)
-    return [f"{mlp:.1f} points", f"loses {span_of(losses, 1)}"]
+    return [
+        f"{mlp:.1f} points",
+        f"loses {loss('clt_k_65_all', 1):.1f} points, or {loss('clt_k_65', 1):.1f} if small",
+        f"{loss('scalecom_65_all', 8):.1f} with the low-pass filter",
+        f"{loss('clt_k_65_all', 8):.0f} without",
+    ]
 
 
 def span_attribution(number):
@@ -152,7 +155,7 @@ def span_attribution(number):
 
 def excitons(number):
     bright, higher = (estimate(number, x).value for x in ("optically active", "the continuum"))
-    return [f"up to {bright:.0f}%", f"only {higher:.0f}%"]
+    return [f"up to {bright:.0f}%", f"at most {higher:.0f}%"]
 
 
 def magnets(number):
