@@ -11,8 +11,7 @@ import jax
 
 from ..core.jax_tools.trees import join, named_leaves
 from ..core.quantization._tracing.plan import find_matrices
-from ..core.quantization._tracing.reader import is_stored
-from ..core.quantization._tracing.stored import Stored, all_numbers
+from ..core.quantization._tracing.stored import Stored, all_numbers, is_stored
 from ..core.quantization._tracing.traced import is_weight
 from ..core.quantization._tracing.trainable import is_trainable
 from ..core.quantization.modules import equinox_modules, linen_variables

@@ -36,8 +36,8 @@ from ..mesh_nodes.state import is_per_node
 from ..replicas import branches, chain_order, in_place, outer_loop, stacks
 from ..wire import notes
 from ._tracing.lora import merge as merge_adapters
-from ._tracing.reader import is_stored
 from ._tracing.recipes import abridge
+from ._tracing.stored import is_stored
 from ._tracing.traced import Traced
 from ._tracing.trainable import Grid, Recipe, Trainable, is_trainable
 from .dequantization import as_floats, warn_of_split_groups

@@ -26,7 +26,7 @@ Calls:
 Following weights:
 
     program             a traced function with the names of its parameters
-    reader              the interpreter, with its rules for control flow
+    reader              the interpreter, with its rules for operations and control flow
     views, operands     what stands for a weight between its parameter and its product
     forwarding          finds the weights that calls and loops only hand on
     custom_derivatives  gradients of clips and inputs inside functions with rules of their own

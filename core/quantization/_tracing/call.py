@@ -21,7 +21,9 @@ from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
-from .reader import Reader, make_planner
+from .reader.interpreter import Reader, make_planner
+from .reader.tracker import Tracker
+from .reader.weight_table import WeightTable
 from .stored import Stored
 from .survey import Survey
 from .traced import as_stored
@@ -88,10 +90,10 @@ class Call:
         plain = {key for key in self._views if key in self._in_float or self.leaves_in_float(key)}
         plain -= {*list_factors(bypassed)}
         operands = [x.floats if x.name in plain else self._round(x) for x in views]
-        reader = compiled.make_reader(self._stored, make_planner())
-        reader.adapters = bypassed
         # Only a compiler can drop the quantization of whole stacks that these replace.
-        reader.float_weights = {} if eager.is_eager() else self._float_weights
+        float_weights = {} if eager.is_eager() else self._float_weights
+        table = WeightTable(self._stored, float_weights, adapters=bypassed)
+        reader = compiled.make_reader(table, make_planner())
         values = reader.evaluate(closed, operands)
         self._values = dict(zip(map(id, self.effects.tracers), values, strict=True))
 
@@ -152,7 +154,7 @@ class Call:
     def as_array(self, value: Any) -> Any:
         """See `Evaluator.as_array`."""
         (rounded,) = map_views(self._round, [value])
-        return Reader(self._stored).as_array(rounded)
+        return WeightTable(self._stored).as_array(rounded)
 
     def export(self, value: Any) -> Any:
         """See `Evaluator.export`. A method that writes a checkpoint must get the floats."""
@@ -256,7 +258,7 @@ class Call:
                 dataclasses.replace(view, floats=array) if view.name in tracked else array
                 for view, array in zip(views, arrays, strict=True)
             ]
-            Reader({}, watch=survey.add_use, survey=survey).arrays_of(closed, operands)
+            Reader(Tracker.for_survey(survey)).arrays_of(closed, operands)
 
         with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
             jax.make_jaxpr(search)(*(view.like for view in views))
@@ -285,10 +287,10 @@ class Call:
             floats = iter(arrays)
             given = map_views(lambda x: dataclasses.replace(x, floats=next(floats)), operands)
             bypassed = select_bypassed(self._adapters)
-            reader = Reader({}, watch=survey.add_use, survey=survey, adapters=bypassed)
+            reader = Reader(Tracker.for_survey(survey, bypassed))
             for place, output in enumerate(reader.evaluate(closed, given)):
                 if isinstance(output, WeightView) and candidates.picks_rows(output.view):
-                    reader.as_array(output)  # a lookup, even if its row is only returned
+                    reader.tracker.as_array(output)  # a lookup, even if its row is only returned
                 elif not is_tracked(output) and survey.find_table(output) in self._undecided:
                     tables[place] = survey.find_table(output)
 

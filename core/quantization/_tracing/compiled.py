@@ -13,12 +13,14 @@ from . import activations
 from .cpu_rewrites.attention import Planner
 from .operands import Concatenation, Dropout, WeightView, list_views
 from .products import Rounding, Use
-from .reader import Reader, make_planner
+from .reader.interpreter import Reader, make_planner
+from .reader.tracker import Tracker
+from .reader.weight_table import WeightTable
 from .stored import Stored, input_clips
 from .views import Pick, View
 
 
-def make_reader(stored: Mapping[str, Stored], planner: Planner | None = None) -> Reader:
+def make_reader(weights: WeightTable, planner: Planner | None = None) -> Reader:
     """Returns a reader of weights that carry the quantizers and clips of their inputs."""
 
     def rounding(use: Use, weight: Stored) -> Rounding:
@@ -26,7 +28,7 @@ def make_reader(stored: Mapping[str, Stored], planner: Planner | None = None) ->
         clips = {site.name: input_clips(weight)}
         return site.quantizer, activations.clips_of(site, clips, weight.layout, use)
 
-    return Reader(stored, rounding, planner=planner)
+    return Reader(Tracker(weights, rounding), planner)
 
 
 def find_jitted(program: Any, operands: Sequence[Any]) -> Any:
@@ -41,7 +43,7 @@ def find_jitted(program: Any, operands: Sequence[Any]) -> Any:
 def evaluate(program: Any, operands: Sequence[Any], stored: Mapping[str, Stored]) -> list[Any]:
     """Returns the outputs of one operation, which are arrays or weights as its operands are."""
     if (jitted := find_jitted(program, operands)) is None:
-        return make_reader(stored).evaluate(program, operands)
+        return make_reader(WeightTable(stored)).evaluate(program, operands)
     values = dict(zip(program.invars, operands, strict=True))
     given = [x.val if isinstance(x, Literal) else values[x] for x in program.eqns[0].invars]
     needed = {x.name: stored[x.name] for x in list_views(given) if x.name in stored}
@@ -50,7 +52,8 @@ def evaluate(program: Any, operands: Sequence[Any], stored: Mapping[str, Stored]
 
 @functools.partial(jax.jit, static_argnums=0)
 def _run(closed: Any, operands: list[Any], stored: dict[str, Stored]) -> list[Any]:
-    outputs = make_reader(stored, make_planner()).evaluate(closed, [*map(_unbox, operands)])
+    reader = make_reader(WeightTable(stored), make_planner())
+    outputs = reader.evaluate(closed, [*map(_unbox, operands)])
     return [*map(_box, outputs)]
 
 

@@ -25,8 +25,9 @@ import jax
 from ...jax_tools.jaxprs import open_jaxpr
 from .lora import Adapter, have_same_scale
 from .operands import WeightView
-from .reader import Reader, is_stored
-from .stored import MergedAdapter
+from .reader.interpreter import Reader
+from .reader.tracker import Tracker
+from .stored import MergedAdapter, is_stored
 from .survey import Survey
 from .views import View
 
@@ -84,7 +85,7 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
             if key in tracked_keys:
                 view = View.whole(shapes[key])
                 operands[place] = WeightView(key, view, types[place], arrays[place])
-        Reader({}, watch=survey.add_use, survey=survey).arrays_of(program, operands)
+        Reader(Tracker.for_survey(survey)).arrays_of(program, operands)
 
     with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
         jax.make_jaxpr(record_uses)(*types)

@@ -17,7 +17,7 @@ Terms:
 import dataclasses
 import enum
 import itertools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -90,6 +90,11 @@ def list_views(values: Sequence[Any]) -> list[WeightView]:
     views: list[WeightView] = []
     map_views(views.append, values)
     return views
+
+
+def replace_at(values: Sequence[Any], replacements: Mapping[int, Any]) -> list[Any]:
+    """Returns a copy of a list with the entries at some positions replaced."""
+    return [replacements.get(position, value) for position, value in enumerate(values)]
 
 
 def is_matrix(value: Any) -> bool:

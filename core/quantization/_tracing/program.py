@@ -33,8 +33,10 @@ from .layer_slices import FloatWeights
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView
 from .products import Rounding, Use
-from .reader import Notes, Reader, is_stored, make_planner
-from .stored import Stored
+from .reader.interpreter import Reader, make_planner
+from .reader.tracker import Notes, Tracker
+from .reader.weight_table import WeightTable
+from .stored import Stored, is_stored
 from .survey import Survey
 from .views import View
 
@@ -117,19 +119,12 @@ class Program:
             return watch(use, notes) if use.name in watched else notes
 
         planner = make_planner() if native_attention else None
-        reader = Reader(
-            stored=stored,
-            rounding=rounding,
-            watch=observe,
-            notes=notes or {},
-            planner=planner,
-            merge=merge,
-            survey=survey,
-            float_weights=float_weights or {},
-            adapters=bypassed,
-        )
+        editions = {} if survey is None else survey.editions
+        weights = WeightTable(stored, float_weights or {}, bypassed, editions)
+        tracker = Tracker(weights, rounding, observe, notes or {}, merge, survey)
+        reader = Reader(tracker, planner)
         outputs = reader.arrays_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
-        return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
+        return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), tracker.notes
 
     def survey(
         self,

@@ -135,6 +135,11 @@ class StoredInFormat(Stored):
     """The runtime's format."""
 
 
+def is_stored(leaf: Any) -> bool:
+    """Whether a node of a tree is a `Stored` weight, for ``is_leaf``."""
+    return isinstance(leaf, Stored)
+
+
 def attach_clips(stored: Stored, clips: Params) -> Stored:
     """Returns a weight that carries the clipping thresholds of its inputs, if there are any."""
     fields: dict[str, Any] = {**vars(stored), "clips": clips}

@@ -66,7 +66,7 @@ class Survey:
         return self.editions.get(name, CURRENT_EDITION)
 
     def add_use(self, use: Use, notes: Any) -> Any:
-        """Records a use of a weight. It serves as `Reader.watch`, and returns `notes` unchanged."""
+        """Records a use of a weight. It serves as `Tracker.watch`, and leaves `notes` unchanged."""
         self.uses.setdefault(use.name, []).append(use)
         return notes
 

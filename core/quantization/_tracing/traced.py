@@ -62,8 +62,7 @@ from .lora import Adapters, list_factors
 from .plan import Decisions, Plan, find_matrices
 from .products import Use
 from .program import Program
-from .reader import is_stored
-from .stored import Stored, attach_clips, input_clips
+from .stored import Stored, attach_clips, input_clips, is_stored
 from .survey import Survey
 from .trainable import Recipe, is_trainable
 

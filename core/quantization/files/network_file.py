@@ -23,8 +23,7 @@ import numpy as np
 
 from ... import processes
 from ...jax_tools.trees import join, named_leaves
-from .._tracing.reader import is_stored
-from .._tracing.stored import Stored, attach_clips, input_clips
+from .._tracing.stored import Stored, attach_clips, input_clips, is_stored
 from .._tracing.traced import Clips, as_stored, is_weight
 from ..tensor import pack
 from . import packing, weight_file

@@ -29,8 +29,7 @@ from ...files import whole_file
 from ...guards import extras
 from ...onnx_graphs.function import read_checked
 from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
-from .._tracing.reader import is_stored
-from .._tracing.stored import Stored, input_clips, rotate
+from .._tracing.stored import Stored, input_clips, is_stored, rotate
 from ..native.packed_codes import GROUP
 from ..native.smoothing import split
 

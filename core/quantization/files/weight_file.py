@@ -37,8 +37,7 @@ from ...kernels import integers
 from .._tracing import convolutions
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
-from .._tracing.reader import is_stored
-from .._tracing.stored import MergedAdapter, Stored, StoredInFormat
+from .._tracing.stored import MergedAdapter, Stored, StoredInFormat, is_stored
 from ..formats._runtime_format import RuntimeFormat
 from ..native.packed_codes import PackedCodes
 from ..native.smoothing import SwitchedSmoothing, split

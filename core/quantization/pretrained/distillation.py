@@ -28,7 +28,7 @@ from ...runs.data_digest import digest
 from ...training import distribute, runner
 from ...training.numbered_batches import NumberedBatches
 from .._tracing.candidates import Batch
-from .._tracing.reader import is_stored
+from .._tracing.stored import is_stored
 from .._tracing.trainable import apply_gains, no_gains
 from . import _divergence
 from .network import PretrainedNetwork, deployed

@@ -24,8 +24,7 @@ from ...jax_tools.trees import count_bytes, join, named_leaves
 from .. import _serialization
 from .._tracing import convolutions, eager
 from .._tracing.call import run_call
-from .._tracing.reader import is_stored
-from .._tracing.stored import StoredInFormat
+from .._tracing.stored import StoredInFormat, is_stored
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..files import network_file
 from ..fusion.inference import Inference

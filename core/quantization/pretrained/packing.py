@@ -20,7 +20,7 @@ from ...replicas.copies import average_copies
 from .. import qat_transform
 from .._tracing import plan, weights
 from .._tracing.editions import CURRENT_EDITION, find_edition
-from .._tracing.reader import is_stored
+from .._tracing.stored import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import Grid, Recipe, is_trainable, of_stored, register_with_flax
 from ..dequantization import as_floats, warn_of_split_groups

@@ -30,8 +30,7 @@ from ...guards.texts import visible
 from ...jax_tools.trees import count_bytes, named_leaves
 from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
-from .._tracing.reader import is_stored
-from .._tracing.stored import Stored
+from .._tracing.stored import Stored, is_stored
 from ..modules.frameworks import ModuleFunction, as_function, for_inference
 from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _journal, _own_format, _passes, _rounding

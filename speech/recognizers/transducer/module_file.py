@@ -14,7 +14,7 @@ from jax.interpreters import partial_eval
 from ....core import quantization
 from ....core.files import whole_file
 from ....core.jax_tools.trees import named_leaves
-from ....core.quantization._tracing.reader import is_stored
+from ....core.quantization._tracing.stored import is_stored
 from ....core.quantization._tracing.traced import has_weights
 from ....core.quantization.files import packed_file
 from ....core.quantization.modules import frameworks, marks, named_policies
