@@ -9,7 +9,7 @@ COMMIT ?= $(shell git rev-parse HEAD)
 BIN := .venv/bin
 # What compilers keep for all checkouts; tests/program_cache.py names it too.
 COMPILER_CACHES := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
-SOURCES := pyproject.toml $(wildcard core/kernels/*.cpp core/kernels/*.h)
+SOURCES := pyproject.toml $(wildcard core/kernels/cpp/*.cpp core/kernels/cpp/*.h)
 INSTALL := $(BIN)/python tools/install.py
 PYTEST := $(BIN)/python -m pytest -n 2 --dist worksteal
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'

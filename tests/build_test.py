@@ -11,7 +11,7 @@ from pathlib import Path
 import jaxlib
 import pytest
 
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 
 pytestmark = pytest.mark.checkout
 
@@ -52,11 +52,11 @@ def test_a_manylinux_wheel_is_refused_if_one_library_fails(backend, tmp_path, mo
     zig = backend.kernel_compilers.Compiler(["./zig"], {"fast": []}, "manylinux_2_17_x86_64")
     monkeypatch.setattr(backend.kernel_compilers, "zig_compiler", lambda: zig)
     native = tmp_path / "core/kernels"
-    native.mkdir(parents=True)
+    (native / "cpp").mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     with pytest.raises(RuntimeError, match="must hold all native kernels"):
         backend.build_wheel("dist", {"manylinux": "true"})
-    assert {path.name for path in native.iterdir()} == {"_calls.so", "_plain.so"}
+    assert {path.name for path in native.glob("_*")} == {"_calls.so", "_plain.so"}
 
 
 def test_without_kernels_nothing_is_fetched_or_compiled(backend, tmp_path, monkeypatch):
@@ -100,11 +100,11 @@ def test_each_file_is_compiled_once_for_the_sets_that_are_wanted(
       *) echo "$@" >>log;;
     esac"""
     write_program(tmp_path / "g++", script)
-    (tmp_path / "core/kernels").mkdir(parents=True)
+    (tmp_path / "core/kernels/cpp").mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(backend.build_meta, "build_wheel", lambda *_: "")
     backend.build_wheel("dist", settings)
-    built = {path.stem.removeprefix("_") for path in tmp_path.glob("core/kernels/*")}
+    built = {path.stem.removeprefix("_") for path in tmp_path.glob("core/kernels/_*")}
     assert built == {"calls", "plain", *sets}
     commands = [line.partition(" -o ")[0] for line in Path("log").read_text().splitlines()]
     assert len(commands) == len(set(commands)) == 1 + 8 + num_units
@@ -124,11 +124,11 @@ def test_a_checkout_gets_the_best_set_that_an_old_compiler_builds(backend, tmp_p
     write_program(tmp_path / "compiler", script)
     sets = {"oldest": [], "old": [], "new": [], "newest": ["-mnewest"]}
     native = tmp_path / "core/kernels"
-    native.mkdir(parents=True)
+    (native / "cpp").mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     compiler = backend.kernel_compilers.Compiler(["./compiler"], sets, "linux_x86_64")
     backend.build_kernels(compiler, everywhere=False)
-    assert {path.name for path in native.iterdir()} == {"_calls.so", "_plain.so", "_old.so"}
+    assert {path.name for path in native.glob("_*")} == {"_calls.so", "_plain.so", "_old.so"}
 
 
 @pytest.mark.slow
@@ -159,7 +159,7 @@ def test_the_build_replaces_what_is_stale(backend, tmp_path, monkeypatch):
     header = tmp_path / "jaxlib/include/xla/ffi/api/c_api.h"
     header.parent.mkdir(parents=True)
     native = tmp_path / "core/kernels"
-    native.mkdir(parents=True)
+    (native / "cpp").mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(jaxlib.__spec__, "origin", os.fspath(tmp_path / "jaxlib/__init__.py"))
 
@@ -174,5 +174,5 @@ def test_the_build_replaces_what_is_stale(backend, tmp_path, monkeypatch):
     assert build() == ["_calls", "_plain"]
     assert build() == []
     assert build(header) == ["_calls"]
-    assert build(native / "lstm.cpp") == ["_calls", "_plain"]
+    assert build(native / "cpp/lstm.cpp") == ["_calls", "_plain"]
     assert build(tag="manylinux_2_17_x86_64") == ["_calls", "_plain"]

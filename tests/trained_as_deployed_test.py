@@ -19,7 +19,7 @@ from jax.lax import stop_gradient
 import gossamer
 from gossamer import speech, vision
 from gossamer.core.jax_tools.trees import named_leaves
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
 from gossamer.vision.models.catalog import CATALOG
 

@@ -1,4 +1,4 @@
-"""Compiles the native kernels of `core.kernels` into libraries beside their sources.
+"""Compiles the native kernels of `core.kernels` into shared libraries in that folder.
 
 Each library holds a digest of its sources, by which the package refuses a stale one, and a digest
 of its recipe, by which a build keeps a current one. All files are compiled in parallel, and one
@@ -19,7 +19,8 @@ from typing import NamedTuple
 
 from kernel_compilers import Compiler
 
-FOLDER = Path("core/kernels")
+FOLDER = Path("core/kernels")  # of the libraries
+SOURCE_FOLDER = FOLDER / "cpp"
 KERNEL_SOURCES = [
     "products.cpp",
     "numbers.cpp",
@@ -53,7 +54,7 @@ LINK_FLAGS = ["-O3", "-shared", "-pthread", "-w"]
 class Unit(NamedTuple):
     """What one call of the compiler makes an object file of."""
 
-    source: str  # the name of a file in `FOLDER`
+    source: str  # the name of a file in `SOURCE_FOLDER`
     flags: tuple[str, ...] = ()  # beyond `COMPILE_FLAGS`
 
 
@@ -129,7 +130,7 @@ def _plan_unit(source: str, set_name: str, compiler: Compiler) -> Unit:
 
 def _plan_library(name: str, units: list[Unit], headers: list[Path], compiler: Compiler) -> Library:
     """A library of `units` and its stamp; `headers` are those of other packages that it needs."""
-    sources = _digest(file for file in FOLDER.iterdir() if file.suffix in (".cpp", ".h"))
+    sources = _digest(file for file in SOURCE_FOLDER.iterdir() if file.suffix in (".cpp", ".h"))
     # The tag keeps a library of the system's compiler out of a manylinux wheel.
     recipe = _digest(headers, repr([compiler.platform_tag, COMPILE_FLAGS, units, sources]))
     stamp = Unit("stamp.cpp", (f'-DSOURCES="{sources}"', f'-DRECIPE="{recipe}"'))
@@ -159,7 +160,7 @@ def _build(libraries: list[Library], compiler: Compiler, scratch: Path) -> None:
 
 def _compile(unit: Unit, object_file: Path, compiler: Compiler) -> Path:
     flags = [*COMPILE_FLAGS, *unit.flags, f"-I{_jaxlib_include()}"]
-    compiler.run([*flags, "-c", FOLDER / unit.source, "-o", object_file], object_file.parent)
+    compiler.run([*flags, "-c", SOURCE_FOLDER / unit.source, "-o", object_file], object_file.parent)
     return object_file
 
 
@@ -179,7 +180,7 @@ def _link(library: Library, objects: list[Future[Path]], compiler: Compiler, scr
 
 
 def _count_source_bytes(unit: Unit) -> int:
-    source = FOLDER / unit.source
+    source = SOURCE_FOLDER / unit.source
     return source.stat().st_size if source.exists() else 0  # the compiler reports a missing one
 
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 # Until its version 1.0, each minor release of Zig may change the command line.
 ZIG_REQUIREMENT = "ziglang>=0.17.1,<0.18"
-# The flags of each set of instructions, the best set last; see `core.kernels.library`.
+# The flags of each set of instructions, the best set last; see `core.kernels.cpp.library`.
 INSTRUCTION_SETS = {
     "x86_64": {
         "avx2": ["-mavx2", "-mfma"],

@@ -23,7 +23,7 @@ import numpy as np
 import onnxruntime
 
 from gossamer.benchmarks._harness.turns import timed
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.recognizers.deployment import arithmetic
 from gossamer.speech.recognizers.deployment.arithmetic import Codes

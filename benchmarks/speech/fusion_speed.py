@@ -34,7 +34,7 @@ import threadpoolctl
 from gossamer.benchmarks._harness import fusion_networks, peers, plain_errors
 from gossamer.benchmarks._harness.fusion_networks import Model, Networks
 from gossamer.benchmarks._harness.turns import alternate
-from gossamer.core.kernels import library as native
+from gossamer.core.kernels.cpp import library as native
 from gossamer.speech import audio
 from gossamer.speech.config import bundled, language_model, transducer
 from gossamer.speech.config.run import SpeechConfig

@@ -17,7 +17,7 @@ from typing import Any
 import jax
 
 from ... import __version__
-from ...core.kernels import calls
+from ...core.kernels.cpp import calls
 from .check import Check, Devices
 from .comparison import Comparison
 

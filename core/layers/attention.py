@@ -15,8 +15,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.tree_util import Partial
 
-from ..kernels import calls
 from ..kernels.choice import native_on_cpu
+from ..kernels.cpp import calls
 from ..quantization.tensor import product_of_numbers
 from .mixed_precision import widen
 

@@ -15,9 +15,9 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from ..kernels import calls
+from ..kernels.cpp import calls
 from ..kernels.integers import max_contraction
-from ..quantization.native.packed_codes import PackedCodes
+from ..kernels.matmul.layout import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.tensor import Quantized, Tensor, dequantize
 from . import recurrence_calls

@@ -39,7 +39,7 @@ from ..jax_tools.jaxprs import REFERENCE
 from ..jax_tools.lasting_derivatives import lasting_vjp
 from ..jax_tools.unrolling import unrolled_scan
 from ..kernels.integers import MAX_IN_BFLOAT16
-from ..quantization.native.packed_codes import PackedCodes
+from ..kernels.matmul.layout import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.quantizers import DYNAMIC
 from ..quantization.tensor import Quantized, Tensor, dequantize, matmul, product_of_numbers

@@ -1,4 +1,4 @@
-"""The two calls of kernels/lstm.cpp for training, each with a scan that computes the same.
+"""The two calls of kernels/cpp/lstm.cpp for training, each with a scan that computes the same.
 
 The scans serve where a kernel cannot, see `kernels.choice`. Arrays of frames are ``[batch, time,
 directions, ...]``, and states ``[directions, batch, size]``. The second direction runs from a row's
@@ -18,8 +18,8 @@ import jax.numpy as jnp
 from jax.tree_util import Partial
 
 from ..jax_tools.lasting_derivatives import lasting_jvp
-from ..kernels import calls
 from ..kernels.choice import native_on_cpu
+from ..kernels.cpp import calls
 from .recurrence import LSTMState, advance_cell, backpropagate_cell, flip_second, linearize_cell
 
 

@@ -15,11 +15,11 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ..kernels.matmul.layout import PackedCodes
+from ..kernels.matmul.smoothing import SwitchedSmoothing
 from ._tracing.editions import Edition
 from ._tracing.layouts import Axes, Layout
 from ._tracing.stored import MergedAdapter, Stored, StoredInFormat, StoredWithClips
-from .native.packed_codes import PackedCodes
-from .native.smoothing import SwitchedSmoothing
 from .policy import decode_quantizer, encode_quantizer
 from .tensor import Quantized
 

@@ -25,10 +25,10 @@ from typing import Any, Literal
 import jax
 from jax.extend.core import Jaxpr, JaxprEqn, jaxprs_in_params
 
+from .. import depthwise
 from ..files import text_table
 from ..jax_tools.jaxprs import open_jaxpr
 from ..jax_tools.trees import named_leaves
-from ..kernels import depthwise
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Quantizer
 from .tensor import FLOAT, MARK, TAPS

@@ -5,7 +5,7 @@
 As in `tensor`, codes are multiplied and summed exactly in integers, then scaled once. Zero padding
 is exact too: zero is a level of every quantizer.
 
-A depthwise convolution is that of `kernels.depthwise`, and a few groups are computed in turn. On
+A depthwise convolution is that of `core.depthwise`, and a few groups are computed in turn. On
 a CPU both are several times faster than XLA's grouped convolution, also when several learners are
 simulated on one device. There a 1x1 convolution is a matmul: two to ten times faster, with
 gradients.
@@ -19,8 +19,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from .. import depthwise
 from ..jax_tools.lasting_derivatives import lasting_vjp
-from ..kernels import depthwise
 from ..kernels.integers import max_contraction
 from .cpu_convolution import cpu_convolution
 from .precision import in_model_dtype

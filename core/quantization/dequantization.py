@@ -17,12 +17,12 @@ from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 from ..guards import user_warnings
 from ..jax_tools import accelerators
 from ..jax_tools.trees import named_leaves
+from ..kernels.matmul.smoothing import factors_of, with_factors
 from ._tracing.recipes import abridge
 from ._tracing.stored import Stored, StoredWithFloats, all_numbers, basis_blocks
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
 from .formats._q4_0 import Q4Zero
-from .native.smoothing import factors_of, with_factors
 from .quantizer import with_gradients_of
 
 

@@ -14,7 +14,7 @@ import numpy as np
 from ..files import cache_entries, cache_kinds, caching, locks, whole_file
 from ..guards import user_warnings
 from ..guards.texts import show
-from ..kernels import calls
+from ..kernels.cpp import calls
 from ..models.quantized_files import QuantizedFiles
 from ._tracing.stored import Stored
 from .files import weight_file

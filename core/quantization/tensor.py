@@ -26,9 +26,9 @@ import jax.numpy as jnp
 from jax.tree_util import Partial
 
 from ..jax_tools.lasting_derivatives import lasting_jvp, lasting_vjp
-from ..kernels import library
+from ..kernels.cpp import library
 from ..kernels.integers import exact_sums
-from .native.packed_codes import PackedCodes
+from ..kernels.matmul.layout import PackedCodes
 from .precision import in_model_dtype
 
 MARK = "quantized"  # head of the scope names, see `audit`

@@ -23,6 +23,7 @@ import jax.numpy as jnp
 from jax.typing import DTypeLike
 
 from ...core.jax_tools import varying
+from ...core.kernels.matmul.layout import PackedCodes
 from ...core.layers import native_recurrence
 from ...core.layers.mixed_precision import add_bias, cast, multiply, widen
 from ...core.layers.recurrence import (
@@ -39,7 +40,6 @@ from ...core.quantization.in_layers.sites import (
     site_name,
     site_quantizer,
 )
-from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
 from ...core.quantization.quantizer import Params, Quantizer
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, select

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core.kernels import library as native
+from ...core.kernels.cpp import library as native
 from ...core.quantization.files.packed_file import Coded
 
 # From this many rows on, a float LSTM step is faster in BLAS, which reads the weight once for all

@@ -12,7 +12,7 @@ import soundfile
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
 from gossamer.cli.search import load_options, parse_search
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 from gossamer.core.quantization.files.packed_file import Coded
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.recognizers.transducer import recognizer

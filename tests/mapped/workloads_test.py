@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from gossamer.benchmarks import _programs
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 
 pytestmark = pytest.mark.checkout
 

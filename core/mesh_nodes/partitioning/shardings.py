@@ -14,9 +14,9 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
+from ...depthwise import CONVOLUTIONS
 from ...jax_tools import annotations, jaxprs
 from ...kernels import choice
-from ...kernels.depthwise import CONVOLUTIONS
 from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions
 from .distributions import shape_of, type_of

@@ -7,7 +7,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...kernels import depthwise
+from ... import depthwise
 from .layers import per_channel
 from .signature import Array, Operator
 

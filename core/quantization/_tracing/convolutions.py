@@ -9,7 +9,7 @@ A kernel ``[..., channels, out]`` is a matrix whose rows are the channels of eac
     FLOAT     XLA convolves with the dequantized weight, where integers would be slower.
 
 Weights of a policy name no method. They take the first two if these are faster, see `fits_kernel`.
-Codes of 8 bits keep to `native.convolution.MAX_BYTE_CODE` in the first two.
+Codes of 8 bits keep to `convolution.MAX_BYTE_CODE` in the first two.
 Without the native kernels, and on other platforms, XLA rounds the inputs in the same way.
 """
 
@@ -26,12 +26,12 @@ from jax.lax import ConvDimensionNumbers
 from jax.tree_util import Partial
 
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
+from ...kernels.convolution import cpu as convolution
+from ...kernels.cpp import calls, library
+from ...kernels.matmul.layout import GROUP, PackedCodes
+from ...kernels.matmul.smoothing import Smoothing, factors_of, split, with_factors
 from ..granularity import TENSOR
-from ..native import convolution
-from ..native.packed_codes import GROUP, PackedCodes
-from ..native.smoothing import Smoothing, factors_of, split, with_factors
 from ..precision import in_model_dtype
 from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, dequantize, mark, unmarked_matmul

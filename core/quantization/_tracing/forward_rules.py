@@ -19,7 +19,7 @@ from jax.extend.core import JaxprEqn
 
 from ...jax_tools.jaxprs import bind
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ..native.packed_codes import PackedCodes
+from ...kernels.matmul.layout import PackedCodes
 from ..quantizer import Quantizer
 from .operands import WeightView, is_tracked, list_views, map_views
 from .products import Rounding, Use

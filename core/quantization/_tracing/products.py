@@ -38,12 +38,12 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn
 
+from ... import depthwise
 from ...guards import user_warnings
 from ...jax_tools.jaxprs import bind
-from ...kernels import depthwise
+from ...kernels.matmul.layout import PackedCodes
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
-from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, Tensor, mark, unmarked_matmul
 from . import convolutions

@@ -32,11 +32,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...guards import user_warnings
+from ...kernels.convolution.cpu import MAX_BYTE_CODE
 from ..formats._gpu_formats import GpuFormat
 from ..formats._q4_0 import Q4Zero
 from ..formats._stepped import SingleStep, Stepped
 from ..granularity import CHANNEL
-from ..native.convolution import MAX_BYTE_CODE
 from ..policy import Policy, quantize_rows
 from ..quantizer import Quantizer
 from . import candidates, convolutions, weights

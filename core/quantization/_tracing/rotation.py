@@ -33,9 +33,9 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...jax_tools.jaxprs import WEIGHT_BASIS, mark_matrices
+from ...kernels.matmul.layout import GROUP, PackedCodes
+from ...kernels.matmul.smoothing import Smoothing, SwitchedSmoothing
 from ..formats._stepped import Stepped
-from ..native.packed_codes import GROUP, PackedCodes
-from ..native.smoothing import Smoothing, SwitchedSmoothing
 from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import convolutions

@@ -26,7 +26,7 @@ import jax
 from jax.sharding import NamedSharding, PartitionSpec, auto_axes
 
 from ...jax_tools import varying
-from ..native.packed_codes import PackedCodes, PackedWithCopy
+from ...kernels.matmul.layout import PackedCodes, PackedWithCopy
 from .layouts import Layout
 from .stored import Stored, StoredWithFloats, input_clips
 from .views import View

@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 from jax.sharding import NamedSharding, PartitionSpec
 
-from ..native.packed_codes import PackedCodes
+from ...kernels.matmul.layout import PackedCodes
 from .operands import WeightView
 from .sharding import is_stack
 from .stored import Stored

@@ -41,14 +41,15 @@ from jax.tree_util import Partial
 
 from ...jax_tools.jaxprs import WEIGHT_BASIS
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ...kernels import integers, library
+from ...kernels import integers
+from ...kernels.cpp import library
+from ...kernels.matmul import few_rows
+from ...kernels.matmul.layout import GROUP, PackedCodes
+from ...kernels.matmul.operands import Source
+from ...kernels.matmul.smoothing import Smoothing, factors_of, split, with_factors
 from ..formats._runtime_format import RuntimeFormat
 from ..formats._stepped import Stepped
 from ..granularity import CHANNEL
-from ..native import few_rows
-from ..native.operands import Source
-from ..native.packed_codes import GROUP, PackedCodes
-from ..native.smoothing import Smoothing, factors_of, split, with_factors
 from ..precision import choose_by_dtype, in_model_dtype
 from ..quantizer import Params, Quantizer, with_gradients_of
 from ..quantizers import max_abs

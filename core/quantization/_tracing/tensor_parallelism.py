@@ -36,8 +36,8 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...guards import user_warnings
+from ...kernels.matmul.smoothing import factors_of
 from ..formats._stepped import Stepped
-from ..native.smoothing import factors_of
 from .constants import is_at_hand
 from .layouts import Axes, Layout
 from .rotation import MIN_WIDE_OUTPUTS

@@ -39,7 +39,7 @@ from jax.core import Tracer
 from jax.interpreters import partial_eval
 
 from ...jax_tools.jaxprs import open_jaxpr
-from ..native.packed_codes import PackedCodes
+from ...kernels.matmul.layout import PackedCodes
 from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
 from . import (

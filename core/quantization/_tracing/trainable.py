@@ -38,9 +38,9 @@ import numpy as np
 from jax.core import Tracer
 
 from ...jax_tools.jaxprs import mark_matrices
+from ...kernels.matmul.layout import GROUP, PackedCodes
+from ...kernels.matmul.smoothing import factors_of, with_factors
 from ..formats._stepped import Stepped
-from ..native.packed_codes import GROUP, PackedCodes
-from ..native.smoothing import factors_of, with_factors
 from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize
 from . import constants, convolutions, rotation, sharding, weights

@@ -33,9 +33,9 @@ from jax.core import Tracer
 
 from ...guards import user_warnings
 from ...jax_tools.jaxprs import mark_matrices
+from ...kernels.matmul.layout import PackedCodes, PackedWithCopy
+from ...kernels.matmul.smoothing import SwitchedSmoothing
 from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
-from ..native.packed_codes import PackedCodes, PackedWithCopy
-from ..native.smoothing import SwitchedSmoothing
 from ..policy import deploy
 from ..quantizer import Params, Quantizer, widen_float16
 from ..tensor import Quantized, dequantize, pack_leaf

@@ -27,11 +27,11 @@ import numpy as np
 from ... import processes
 from ...files import whole_file
 from ...guards import extras
+from ...kernels.matmul.layout import GROUP
+from ...kernels.matmul.smoothing import split
 from ...onnx_graphs.function import read_checked
 from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
 from .._tracing.stored import Stored, input_clips, is_stored, rotate
-from ..native.packed_codes import GROUP
-from ..native.smoothing import split
 
 _DOMAIN = "com.microsoft"
 _INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`

@@ -3,7 +3,7 @@
 The header has the format, the SHA-256 of everything else, and under "contents" each weight's
 metadata in JSON. A weight's tensors are named by its path plus these suffixes:
 
-    .lines      codes of 4 or 8 bits in the native kernels' layout, see `kernels.library.pack`
+    .lines      codes of 4 or 8 bits in the native kernels' layout, see `kernels.cpp.library.pack`
     .codes      or codes packed as by `integers.pack`: those of convolutions, and narrower ones
     .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`
@@ -34,13 +34,13 @@ import numpy as np
 
 from ...files import whole_file
 from ...kernels import integers
+from ...kernels.matmul.layout import PackedCodes
+from ...kernels.matmul.smoothing import SwitchedSmoothing, split
 from .._tracing import convolutions
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.stored import MergedAdapter, Stored, StoredInFormat, is_stored
 from ..formats._runtime_format import RuntimeFormat
-from ..native.packed_codes import PackedCodes
-from ..native.smoothing import SwitchedSmoothing, split
 from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
 from ..tensor import Quantized, pack_leaf
 from . import packed_file

@@ -14,8 +14,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...kernels.matmul.layout import GROUP
 from .. import calibration
-from ..native.packed_codes import GROUP
 from ..quantizer import Params, Quantizer, positive, with_gradients_of
 from ..quantizers import max_abs
 from ..tensor import Quantized

@@ -23,7 +23,7 @@ import numpy as np
 from jax.extend.core import JaxprEqn
 
 from ...jax_tools.jaxprs import bind
-from ...kernels import calls, library
+from ...kernels.cpp import calls, library
 from .._tracing.cpu_rewrites import labels
 from .._tracing.cpu_rewrites.inlining import FlatProgram, variables_among
 from .._tracing.cpu_rewrites.labels import Layout, finest, shape_of

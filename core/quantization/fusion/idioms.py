@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn, Literal
 
-from ...kernels import calls, library
+from ...kernels.cpp import calls, library
 from .._tracing.cpu_rewrites.inlining import FlatProgram, drop_unused
 from .._tracing.cpu_rewrites.labels import Producers
 from .cpu_equations import list_equations

@@ -10,7 +10,7 @@ from typing import Any
 import jax
 
 from ...jax_tools.jaxprs import bind, interpret
-from ...kernels import calls
+from ...kernels.cpp import calls
 from .cpu_equations import list_equations
 from .epilogues import fuse_epilogues
 from .idioms import Step, replace_idioms

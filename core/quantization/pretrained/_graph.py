@@ -15,8 +15,8 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, jaxpr_as_fun
 
+from ... import depthwise
 from ...jax_tools.jaxprs import PLAIN_CALLS, bind, called_jaxpr, interpret, split_scan
-from ...kernels import depthwise
 from .._tracing import views
 from .._tracing.cpu_rewrites import recurrence
 from .._tracing.program import Program

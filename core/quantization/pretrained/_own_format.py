@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 import jax
 
 from ...guards import user_warnings
+from ...kernels.matmul.smoothing import SwitchedSmoothing
 from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import Adapters
 from .._tracing.stored import Stored
-from ..native.smoothing import SwitchedSmoothing
 from . import _budget, _passes, _sensitivity
 from ._blocks import CutFunction
 from ._graph import Part

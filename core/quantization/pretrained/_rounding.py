@@ -22,13 +22,13 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...kernels.convolution.cpu import MAX_BYTE_CODE
+from ...kernels.matmul.layout import GROUP, PackedCodes
 from .._tracing import convolutions
 from .._tracing.layouts import Layout
 from .._tracing.rotation import cut_inputs, draw_signs
 from .._tracing.stored import Stored, rotate
 from ..granularity import CHANNEL
-from ..native.convolution import MAX_BYTE_CODE
-from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import positive
 from ..quantizers import max_abs
 from ..tensor import Quantized

@@ -26,7 +26,7 @@ from jax.core import Tracer
 from ...files import caching
 from ...files.image_rules import ImageRules
 from ...guards import limits
-from ...kernels import calls
+from ...kernels.cpp import calls
 from ...onnx_graphs import storage
 from ...onnx_graphs.function import GraphFunction
 from ...onnx_graphs.positions import limit_length
@@ -48,6 +48,7 @@ _DESCRIPTION = "[description]"  # the name of that tensor among the parameters
 _SOURCES = (
     "core/quantization",
     "core/onnx_graphs",
+    "core/depthwise.py",
     "core/kernels",
     "core/layers",
     "core/programs/compiled.py",

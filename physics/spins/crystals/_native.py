@@ -1,4 +1,4 @@
-"""The call of the native kernel that does a sweep of `_sweeps` on a CPU; see kernels/spins.cpp."""
+"""The call of the native kernel that does a sweep of `_sweeps` on a CPU; see spins.cpp."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.tree_util import Partial
 
-from ....core.kernels import calls
+from ....core.kernels.cpp import calls
 from ._tables import Tables
 
 # (spins, seed, beta, outer field or None) -> (spins, the change of their energy without it)

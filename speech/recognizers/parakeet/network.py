@@ -24,8 +24,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ....core import depthwise
 from ....core.jax_tools.accelerators import unfused
-from ....core.kernels import depthwise
 from ....core.layers.attention import attend_relative
 from ....core.layers.recurrence import LSTMState, lstm_scan
 

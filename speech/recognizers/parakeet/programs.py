@@ -13,7 +13,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.kernels import blas, calls
+from ....core.kernels import blas
+from ....core.kernels.cpp import calls
 from ....core.programs import compiled
 from ....core.quantization.pretrained.network import for_inference
 from ...decoding.beam import split_logits

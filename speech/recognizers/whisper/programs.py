@@ -8,7 +8,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.kernels import calls
+from ....core.kernels.cpp import calls
 from ....core.programs import compiled
 from ....core.quantization import deployed
 from ...hub import whisper

@@ -8,7 +8,7 @@ import jax.numpy as jnp
 from jax._src.interpreters import mlir
 
 from gossamer.core.jax_tools import accelerators
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 
 PRODUCTS = jax.lax.dot_general_p, jax.lax.conv_general_dilated_p
 

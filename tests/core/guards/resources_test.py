@@ -14,7 +14,7 @@ import pytest
 from gossamer.cli import benchmark_scripts
 from gossamer.core.asynchrony import rounds
 from gossamer.core.guards import resources
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.training import engines, host_memory, readers
 from gossamer.speech.corpora.synthetic import synthetic_corpus

@@ -14,8 +14,9 @@ import optax
 import pytest
 
 import gossamer
+from gossamer.core import depthwise
 from gossamer.core.gossip import gossip
-from gossamer.core.kernels import calls, depthwise
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.layers import attention, native_recurrence
 from gossamer.core.quantization import fixed, groups, matmul, max_abs, pack
 from gossamer.core.quantization._tracing.cpu_rewrites import recurrence

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import scipy.special
 
-from gossamer.core.kernels import calls, library
+from gossamer.core.kernels.cpp import calls, library
 from gossamer.core.layers.attention import attend, attend_relative
 
 

@@ -6,7 +6,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.kernels import calls, library
+from gossamer.core.kernels.cpp import calls, library
 from gossamer.core.layers import native_recurrence
 from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy, fake_quantize

@@ -17,7 +17,7 @@ import pytest
 import gossamer
 from gossamer import vision
 from gossamer.core.gossip import gossip
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 
 from . import quantized_programs as programs
 from .quantized_programs import CASES, METHODS, NETWORKS, ROUNDINGS, Model, build

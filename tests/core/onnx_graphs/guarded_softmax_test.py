@@ -7,7 +7,7 @@ import pytest
 from onnx import TensorProto
 
 import gossamer
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.onnx_graphs.guarded_softmax import is_guarded_softmax, softmax_or_zeros
 
 from ...arrays import draw

@@ -30,8 +30,8 @@ from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
 from ....jax_tools.jaxprs import called_jaxpr, context_of, open_jaxpr
-from ....kernels import calls
 from ....kernels.choice import native_on_cpu
+from ....kernels.cpp import calls
 from ....onnx_graphs.guarded_softmax import is_guarded_softmax
 from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention

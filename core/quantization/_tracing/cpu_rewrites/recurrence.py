@@ -15,8 +15,8 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ....kernels import calls
 from ....kernels.choice import native_on_cpu
+from ....kernels.cpp import calls
 from ....onnx_graphs._operators.recurrent import plain_lstm_frames
 
 # With AVX2 and 400 frames, the kernel takes 0.74 of the scan's time for 32 units, 0.83 for 64, as

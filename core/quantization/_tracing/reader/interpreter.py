@@ -12,6 +12,7 @@ from typing import Any
 import jax
 from jax.extend.core import JaxprEqn
 
+from .... import depthwise
 from ....guards import user_warnings
 from ....jax_tools.jaxprs import (
     CALLS,
@@ -25,7 +26,6 @@ from ....jax_tools.jaxprs import (
     interpret,
     open_jaxpr,
 )
-from ....kernels import depthwise
 from .. import (
     custom_derivatives,
     dropconnect,

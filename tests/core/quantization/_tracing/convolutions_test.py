@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from scipy.linalg import hadamard
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import (
     CHANNEL,
     Policy,

@@ -10,7 +10,7 @@ import pytest
 
 import gossamer
 from gossamer.core.jax_tools.jaxprs import walk
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.speech.networks.lstm import LSTM
 
 from ....arrays import draw

@@ -9,7 +9,7 @@ import pytest
 from flax import nnx
 
 import gossamer
-from gossamer.core.kernels.calls import MULTIPLY
+from gossamer.core.kernels.cpp.calls import MULTIPLY
 from gossamer.core.quantization._tracing.zeros import has_structural_zeros
 
 from ....arrays import draw

@@ -6,7 +6,7 @@ import onnx
 import pytest
 from onnx.reference import ReferenceEvaluator
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.onnx_graphs import from_onnx
 from gossamer.core.quantization.fusion import idioms
 from gossamer.core.quantization.fusion.cpu_equations import list_equations

@@ -5,7 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed, quantize_pretrained
 from gossamer.core.quantization.pretrained.network import for_inference
 

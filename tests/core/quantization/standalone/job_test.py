@@ -17,7 +17,7 @@ from PIL import Image
 import gossamer
 from gossamer.cli.main import main
 from gossamer.core.files import whole_file
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 
 from .... import onnx_models
 from ....onnx_models import draw_texts, write_json

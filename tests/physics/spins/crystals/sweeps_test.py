@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from scipy.special import softmax
 
-from gossamer.core.kernels import calls, library
+from gossamer.core.kernels.cpp import calls, library
 from gossamer.physics.spins.crystals import _native, _sweeps, _tables
 from gossamer.physics.spins.observables.errors import estimate
 from gossamer.physics.units import BOLTZMANN

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from flax import nnx
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import CHANNEL, Policy, deployed, max_abs, quantize
 
 from .....arrays import draw

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 import gossamer
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed
 
 from ..... import onnx_models

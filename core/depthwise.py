@@ -4,7 +4,7 @@ XLA's CPU convolves them group by group, which takes 20 to 100 times as long as 
 Here they are a primitive with the parameters of `conv_general_dilated`, so whatever reads a jaxpr
 can take them as convolutions. Their form is chosen when a program is lowered:
 
-    on a CPU                       the native kernel of kernels/depthwise.cpp
+    on a CPU                       the native kernel of kernels/cpp/depthwise.cpp
     there, if it cannot be used    a sum of shifted copies of the input, one for each tap
     on other platforms             XLA's convolution
 
@@ -26,8 +26,8 @@ from jax.core import eval_jaxpr
 from jax.extend.core import JaxprEqn, Primitive
 from jax.interpreters import ad, batching, mlir
 
-from . import calls
-from .choice import can_call_kernels
+from .kernels.choice import can_call_kernels
+from .kernels.cpp import calls
 
 CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"  # primitives with equal parameters
 

@@ -1,4 +1,4 @@
-"""The call of the native kernel for convolutions with packed codes; see kernels/convolution.cpp."""
+"""The call of the native kernel for convolutions with packed codes; see cpp/convolution.cpp."""
 
 import functools
 import math
@@ -8,9 +8,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...kernels import calls
-from .packed_codes import GROUP, PackedCodes
-from .smoothing import Smoothing, switch_kernel
+from ..cpp import calls
+from ..matmul.layout import GROUP, PackedCodes
+from ..matmul.smoothing import Smoothing, switch_kernel
 
 MAX_BYTE_CODE = 63  # the largest magnitude of an 8-bit code that the kernel multiplies exactly
 

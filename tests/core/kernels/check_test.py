@@ -6,12 +6,12 @@ import jax
 import jax.numpy as jnp
 import pytest
 
-from gossamer.core.quantization.native import few_rows, tpu_product
-from gossamer.core.quantization.native.device_check import DeviceCheck
+from gossamer.core.kernels.check import DeviceCheck
+from gossamer.core.kernels.matmul import few_rows, tpu
 
-from . import few_rows_cases as cases
+from .matmul import few_rows_cases as cases
 
-KERNEL = functools.partial(tpu_product.multiply, interpret=True)
+KERNEL = functools.partial(tpu.multiply, interpret=True)
 
 
 def shapes_and_format(rows):
@@ -59,7 +59,7 @@ def one_wrong_code(operands, format):
     [
         (one_wrong_code, "2 of 40 results differ"),
         (lambda operands, format: jnp.full((1, 2, 20), jnp.nan), "40 of 40 results differ"),
-        (tpu_product.multiply, "does not compile or run .*interpret"),
+        (tpu.multiply, "does not compile or run .*interpret"),
     ],
 )
 def test_a_kernel_that_fails_is_given_up_with_one_warning(kernel, message):

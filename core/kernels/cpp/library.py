@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from ..guards import resources, user_warnings
+from ...guards import resources, user_warnings
 
 SETS = ("amx", "vnni", "avx512", "avxvnni", "avx2", "dotprod", "plain")  # best first; see sets.h
 LINE = 64  # bytes of four inputs, see products.cpp
@@ -344,7 +344,7 @@ def _open(name: str) -> ctypes.CDLL | None:
 
 
 def _path_of(name: str) -> Path:
-    return Path(__file__).with_name(f"_{name}.so")
+    return Path(__file__).parents[1] / f"_{name}.so"
 
 
 def _digest_sources() -> str:

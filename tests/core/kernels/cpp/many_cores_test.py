@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-TESTS = Path(__file__).parents[2]
+TESTS = Path(__file__).parents[3]
 ON_96_CORES = """
 import os, sys, pytest
 from gossamer.core.guards import resources
@@ -25,13 +25,13 @@ sys.exit(status)
 @pytest.mark.parametrize(
     "file",
     [
-        "core/kernels/depthwise_test.py",
-        "core/kernels/library_test.py",
+        "core/depthwise_test.py",
+        "core/kernels/cpp/library_test.py",
         "core/layers/attention_test.py",
         "core/layers/native_recurrence_test.py",
         "core/quantization/_tracing/cpu_rewrites/attention_test.py",
         "core/quantization/convolution_test.py",
-        "core/quantization/native/packed_codes_test.py",
+        "core/kernels/matmul/layout_test.py",
         "physics/spins/crystals/sweeps_test.py",
     ],
 )

@@ -11,7 +11,8 @@ from jax.sharding import Mesh, NamedSharding
 from jax.sharding import PartitionSpec as P
 
 import gossamer
-from gossamer.core.kernels import calls, depthwise
+from gossamer.core import depthwise
+from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed
 from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization.pretrained._blocks import CutFunction

@@ -11,13 +11,13 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
+from gossamer.core.kernels.matmul import few_rows
+from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.quantization import deployed
 from gossamer.core.quantization import quantize as quantize_model
 from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW
-from gossamer.core.quantization.native import few_rows
-from gossamer.core.quantization.native.packed_codes import PackedCodes
 from gossamer.core.quantization.pretrained import _rounding
 
 from . import few_rows_cases
@@ -261,7 +261,7 @@ def test_a_cpu_does_not_import_pallas():
     script = """
 import sys, jax, numpy as np
 from gossamer.core.quantization._tracing import stored
-from gossamer.core.quantization.native.packed_codes import PackedCodes
+from gossamer.core.kernels.matmul.layout import PackedCodes
 weight = stored.Quantized(PackedCodes.of(np.ones((32, 8)), 4), np.ones((1, 8), "f"))
 matrix = stored._Matrix(weight, None, None)
 stored._multiply(matrix, np.ones((1, 32), "f"), {}, stored.BY_ROW, 1, None)

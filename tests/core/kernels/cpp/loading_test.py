@@ -10,7 +10,7 @@ import jax
 import jaxlib
 import pytest
 
-from gossamer.core.kernels import calls, library
+from gossamer.core.kernels.cpp import calls, library
 from gossamer.speech.corpora.corpus import PROMPTS
 
 FOLDER = Path(library.__file__).parent
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(library.load() is None, reason="no C++ compiler 
 
 ELSEWHERE = """
 import sys
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 library.__file__ = sys.argv[1]
 """
 TRANSCRIBE = """
@@ -29,7 +29,7 @@ sys.exit(main(["transcribe", "--model", "hybrid", sys.argv[2]]))
 MULTIPLY = """
 import jax.numpy as jnp
 from gossamer.core.quantization import Policy, max_abs, quantize
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
 assert not calls.register()
 params, x = {"kernel": jnp.ones((16, 4))}, jnp.ones((2, 16))
 network = quantize(lambda params, x: x @ params["kernel"], Policy(((".*", max_abs(4)),)))
@@ -52,11 +52,11 @@ extern "C" void use() {}
 
 @pytest.fixture
 def copy(tmp_path):
-    return Path(shutil.copytree(FOLDER, tmp_path / "native"))
+    return Path(shutil.copytree(FOLDER.parent, tmp_path / "kernels"))
 
 
 def run(folder, code, *words, warning="a native kernel cannot be used"):
-    command = [sys.executable, "-c", ELSEWHERE + code, folder / "library.py", *words]
+    command = [sys.executable, "-c", ELSEWHERE + code, folder / "cpp/library.py", *words]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert done.stderr.count(warning) == 1
@@ -64,7 +64,7 @@ def run(folder, code, *words, warning="a native kernel cannot be used"):
 
 
 @pytest.mark.sampled(0, 1)
-@pytest.mark.parametrize("file", ["_plain.so", "calls.h"])
+@pytest.mark.parametrize("file", ["_plain.so", "cpp/calls.h"])
 def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     (copy / file).write_text("changed")
     done = run(copy, TRANSCRIBE, PROMPTS / "auth-thankyou.flac")
@@ -85,7 +85,7 @@ def test_an_installation_without_kernels_says_so_once(copy, code, printed):
 
 
 def test_an_accelerator_does_not_miss_the_kernels(tmp_path, monkeypatch):
-    monkeypatch.setattr(library, "__file__", str(tmp_path / "library.py"))
+    monkeypatch.setattr(library, "__file__", str(tmp_path / "cpp/library.py"))
     monkeypatch.setattr(library, "load", None)  # which would warn
     monkeypatch.setattr(jax, "default_backend", lambda: "gpu")
     assert not calls.register.__wrapped__()
@@ -99,7 +99,7 @@ def test_kernels_for_another_processor_are_named(copy, monkeypatch):
     for name in library.SETS[:-1]:
         (copy / f"_{name}.so").unlink(missing_ok=True)
     (copy / f"_{foreign}.so").touch()
-    monkeypatch.setattr(library, "__file__", str(copy / "library.py"))
+    monkeypatch.setattr(library, "__file__", str(copy / "cpp/library.py"))
     monkeypatch.setattr(library, "HAS_WARNED", threading.Event())
     with pytest.warns(UserWarning, match="compiled for another processor"):
         assert Path(library.load.__wrapped__()._name).name == "_plain.so"

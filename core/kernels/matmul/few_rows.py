@@ -23,10 +23,10 @@ from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
 from ...jax_tools.jaxprs import is_for_export
-from ...kernels.integers import exact_sums, skip_nan_search
-from ...kernels.library import MAX_INPUTS
+from ..cpp.library import MAX_INPUTS
+from ..integers import exact_sums, skip_nan_search
+from .layout import GROUP, PackedCodes, PackedWithCopy
 from .operands import Format, Operands, Product, Rounding, Source
-from .packed_codes import GROUP, PackedCodes, PackedWithCopy
 from .smoothing import Smoothing
 
 MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
@@ -94,9 +94,9 @@ def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
 
 def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:
     """Computes the same products in two launches: a GPU's kernel rounds, and XLA multiplies."""
-    from . import gpu_product
+    from . import gpu
 
-    codes, row_scales = gpu_product.round_rows(operands.x, operands.smoothing, format.rotation)
+    codes, row_scales = gpu.round_rows(operands.x, operands.smoothing, format.rotation)
     if (floats := _find_floats(operands)) is not None:
         return multiply_codes_by_floats(codes, row_scales, floats)
     weights = _take_matrices(operands, format).unpack()
@@ -168,12 +168,12 @@ def _in_stack(operands: Operands, source: Source) -> Operands:
 
 def _by_kernel(platform: str, operands: Operands, format: Format) -> jax.Array:
     if platform == "tpu":
-        from . import tpu_product
+        from . import tpu
 
-        return tpu_product.multiply(operands, format)
-    from . import gpu_product
+        return tpu.multiply(operands, format)
+    from . import gpu
 
-    return gpu_product.multiply(operands, format)
+    return gpu.multiply(operands, format)
 
 
 @functools.cache
@@ -182,7 +182,7 @@ def _check_of(platform: str, product: Product | None = None) -> Callable[[Operan
 
     By default, the product is the platform's kernel.
     """
-    from .device_check import DeviceCheck
+    from ..check import DeviceCheck
 
     try:
         device = jax.local_devices(backend=platform)[0]

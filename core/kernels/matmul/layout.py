@@ -25,10 +25,10 @@ from jax.tree_util import Partial
 from jax.typing import DTypeLike
 
 from ...jax_tools.accelerators import unfused
-from ...kernels import calls, library
-from ...kernels.choice import native_on_cpu
-from ...kernels.integers import exact_sums
-from ...kernels.library import MAX_INPUTS, WIDE
+from ..choice import native_on_cpu
+from ..cpp import calls, library
+from ..cpp.library import MAX_INPUTS, WIDE
+from ..integers import exact_sums
 from .smoothing import Smoothing, switch_kernel
 
 GROUP = 32  # inputs that share a step

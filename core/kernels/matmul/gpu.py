@@ -6,9 +6,9 @@ also of use alone, for more rows: XLA takes four kernels for its work.
 
 The layout of `PackedCodes` suits tensor cores as it is. A line of 64 bytes is 16 words, one for
 each of 16 outputs, and a word holds four successive inputs: that is one register of the left
-operand of `warps.multiply_add`. The eight lines of a group make one instruction.
+operand of `mosaic.multiply_add`. The eight lines of a group make one instruction.
 
-Both kernels are written for a single thread, see `warps`. Beyond the edge of an array, a thread
+Both kernels are written for a single thread, see `mosaic`. Beyond the edge of an array, a thread
 repeats the last element, so that every shape works without padding.
 """
 
@@ -20,12 +20,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...kernels.library import WIDE
-from . import warps
+from .. import mosaic
+from ..cpp.library import WIDE
+from ..mosaic import LANES, THREADS, WARPS
+from .layout import GROUP
 from .operands import Format, Operands
-from .packed_codes import GROUP
 from .smoothing import Smoothing
-from .warps import LANES, THREADS, WARPS
 
 _WORD = 4  # bytes, so inputs in a line
 _LINES = GROUP // _WORD  # of a group
@@ -51,7 +51,7 @@ def multiply(operands: Operands, format: Format) -> jax.Array:
     registers = 8 // format.bits * -(-rows // _TILE) * _SUMS
     result = _flat(matrices * rows * outputs, jnp.float32)
     shared = _flat(registers * THREADS, jnp.int32)
-    multiply_blocks = warps.launch(multiply_block, matrices * blocks, [result], [shared])
+    multiply_blocks = mosaic.launch(multiply_block, matrices * blocks, [result], [shared])
     words = jax.lax.bitcast_convert_type(operands.lines.reshape(-1, _WORD), jnp.int32)
     steps = [] if operands.steps is None else [operands.steps.ravel()]
     picks = [] if operands.picks is None else [operands.picks]
@@ -72,7 +72,7 @@ def _launch_rounding(x: jax.Array, smoothing: Smoothing | None, rotation: int, d
     matrices, rows, inputs = x.shape
     round_row = functools.partial(_round_row, rows, inputs, rotation)
     results = _flat(x.size // np.dtype(dtype).itemsize, dtype), _flat(matrices * rows, jnp.float32)
-    launch = warps.launch(round_row, matrices * rows, results, [_flat(THREADS, jnp.int32)])
+    launch = mosaic.launch(round_row, matrices * rows, results, [_flat(THREADS, jnp.int32)])
     return launch(x.ravel(), *(array.ravel() for array in jax.tree.leaves(smoothing)))
 
 
@@ -83,7 +83,7 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
     """
     x, *smoothing, codes, scales, shared = refs  # `smoothing` may have factors, and then flags
     matrix, row = _divide(program, rows)
-    thread, lines = warps.thread_index(), inputs // _WORD
+    thread, lines = mosaic.thread_index(), inputs // _WORD
     turns = -(-lines // THREADS)
 
     def read(turn: jax.Array) -> tuple[jax.Array, list[jax.Array]]:
@@ -93,14 +93,14 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
         together = max(rotation // _WORD, 1)
         line = jnp.minimum(line, lines - together + (thread & (together - 1)))
         places = [_WORD * line + i for i in range(_WORD)]
-        values = [warps.load(x, program * inputs + place) for place in places]
+        values = [mosaic.load(x, program * inputs + place) for place in places]
         if smoothing:
-            factors = [warps.load(smoothing[0], matrix * inputs + place) for place in places]
+            factors = [mosaic.load(smoothing[0], matrix * inputs + place) for place in places]
             values = [value * factor for value, factor in zip(values, factors, strict=True)]
         rotated = _rotate(values, thread, rotation)
         if len(smoothing) < 2:
             return line, rotated
-        is_rotated = warps.load(smoothing[1], thread * 0 + matrix) != 0
+        is_rotated = mosaic.load(smoothing[1], thread * 0 + matrix) != 0
         return line, [jnp.where(is_rotated, *pair) for pair in zip(rotated, values, strict=True)]
 
     def find_largest(turn: jax.Array, largest: jax.Array) -> jax.Array:
@@ -115,19 +115,19 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
     scale = jnp.maximum(clip * (1 / 127), 2.0**-60)  # as `quantizers.max_abs(8)` has it
     inverse = 1 / scale
     not_finite = clip - clip  # NaN for such a row, which then reaches all its outputs; else 0
-    warps.store(scales, zeros + program, scale + not_finite)
+    mosaic.store(scales, zeros + program, scale + not_finite)
 
     def write_codes(turn: jax.Array, _: None) -> None:
         line, values = read(turn)
         rounded = [jnp.round(value * inverse).astype(jnp.int32) for value in values]
         if codes.dtype == jnp.int8:
             for i, code in enumerate(rounded):
-                warps.store(codes, program * inputs + _WORD * line + i, code.astype(jnp.int8))
+                mosaic.store(codes, program * inputs + _WORD * line + i, code.astype(jnp.int8))
             return
         word = zeros
         for i, code in enumerate(rounded):
             word |= (code & 0xFF) << 8 * i
-        warps.store(codes, (matrix * lines + line) * rows + row, word)
+        mosaic.store(codes, (matrix * lines + line) * rows + row, word)
 
     _loop(turns, write_codes, None)
 
@@ -142,18 +142,18 @@ def _rotate(values: list[jax.Array], thread: jax.Array, size: int) -> list[jax.A
     values = [a + c, b + d, a - c, b - d]
     for distance in _powers_of_two_below(size // _WORD):
         sign = jnp.where(thread & distance == 0, 1.0, -1.0)
-        values = [warps.exchange(value, distance) + sign * value for value in values]
+        values = [mosaic.exchange(value, distance) + sign * value for value in values]
     return values
 
 
 def _max_of_threads(value: jax.Array, thread: jax.Array, shared: Any) -> jax.Array:
     """Returns the largest value of all threads, in each of them."""
     for distance in _powers_of_two_below(LANES):
-        value = jnp.maximum(value, warps.exchange(value, distance))
-    warps.store(shared, thread, value)
-    warps.synchronize()
+        value = jnp.maximum(value, mosaic.exchange(value, distance))
+    mosaic.store(shared, thread, value)
+    mosaic.synchronize()
     for warp in range(1, WARPS):
-        value = jnp.maximum(value, warps.load(shared, thread ^ (warp * LANES)))
+        value = jnp.maximum(value, mosaic.load(shared, thread ^ (warp * LANES)))
     return value
 
 
@@ -169,39 +169,39 @@ def _multiply_block(
     blocks = -(-outputs // width)
     matrix, block = _divide(program, blocks)
     pick = optional[0][matrix] if has_picks else matrix
-    thread = warps.thread_index()
+    thread = mosaic.thread_index()
     warp, lane = _divide(thread, LANES)
-    g, t = _divide(lane, 4)  # as in `warps.multiply_add`
+    g, t = _divide(lane, 4)  # as in `mosaic.multiply_add`
 
     def add_group(turn: jax.Array, sums: list[list[jax.Array]]) -> list[list[jax.Array]]:
         wanted = turn * WARPS + warp
         group = jnp.minimum(wanted, groups - 1)
         group_of_words = (pick * blocks + block) * groups + group
         first_word = (group_of_words * _LINES + t) * WIDE + g
-        packed = [warps.load(words, first_word + i % 2 * 8 + i // 2 * 4 * WIDE) for i in range(4)]
+        packed = [mosaic.load(words, first_word + i % 2 * 8 + i // 2 * 4 * WIDE) for i in range(4)]
 
         weights = []
         for half in range(halves):
             first_step = group_of_words * width + half * WIDE + g
-            step = [warps.load(steps[0], first_step + i) if steps else 1 for i in (0, 8)]
+            step = [mosaic.load(steps[0], first_step + i) if steps else 1 for i in (0, 8)]
             weights.append([_unpack(packed[i], bits, half, step[i % 2]) for i in range(4)])
 
         added = []
         line = (matrix * groups + group) * _LINES + t
         for tile in range(tiles):
             row = jnp.minimum(tile * _TILE + g, rows - 1)
-            x = [warps.load(codes, (line + i) * rows + row) for i in (0, 4)]
+            x = [mosaic.load(codes, (line + i) * rows + row) for i in (0, 4)]
             if groups % WARPS:  # a group that is repeated must not count again
                 x = [jnp.where(wanted < groups, word, 0) for word in x]
             for half in range(halves):
-                added.append(warps.multiply_add(weights[half], x, sums[tile * halves + half]))
+                added.append(mosaic.multiply_add(weights[half], x, sums[tile * halves + half]))
         return added
 
     zeros = [[thread * 0] * _SUMS] * (tiles * halves)
     sums = _loop(-(-groups // WARPS), add_group, zeros)
     for register, value in enumerate(jax.tree.leaves(sums)):
-        warps.store(shared, register * THREADS + thread, value)
-    warps.synchronize()
+        mosaic.store(shared, register * THREADS + thread, value)
+    mosaic.synchronize()
 
     # Now neighboring threads take neighboring outputs, and add up what the four warps have found.
     for first in range(0, rows * width, THREADS):
@@ -209,10 +209,10 @@ def _multiply_block(
         row = jnp.minimum(row, rows - 1)
         column = jnp.minimum(column, outputs - 1 - block * width)
         place = _place_of_sum(row, column, halves)
-        total = sum(warps.load(shared, place + other * LANES) for other in range(WARPS))
+        total = sum(mosaic.load(shared, place + other * LANES) for other in range(WARPS))
         row, output = matrix * rows + row, block * width + column
-        scale = warps.load(row_scales, row) * warps.load(scales, matrix * outputs + output)
-        warps.store(y, row * outputs + output, jnp.asarray(total, jnp.float32) * scale)
+        scale = mosaic.load(row_scales, row) * mosaic.load(scales, matrix * outputs + output)
+        mosaic.store(y, row * outputs + output, jnp.asarray(total, jnp.float32) * scale)
 
 
 def _unpack(word: jax.Array, bits: int, half: int, step: jax.Array | int) -> jax.Array:

@@ -6,7 +6,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.native import tpu_product
+from gossamer.core.kernels.matmul import tpu
 
 from . import few_rows_cases as cases
 
@@ -21,5 +21,5 @@ def test_sums_are_exact_and_rows_independent(sizes):
     if sizes[1] > 2:
         operands.x[0, 0], expected[0, 0] = 0, 0
         operands.x[0, 1, -1], expected[0, 1] = np.nan, np.nan
-    multiply = jax.jit(functools.partial(tpu_product.multiply, format=format, interpret=True))
+    multiply = jax.jit(functools.partial(tpu.multiply, format=format, interpret=True))
     np.testing.assert_array_equal(multiply(operands), expected)

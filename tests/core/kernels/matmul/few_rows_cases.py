@@ -8,10 +8,10 @@ import numpy as np
 import scipy.linalg
 from jax.experimental import pallas
 
+from gossamer.core.kernels.check import make_up_operands
+from gossamer.core.kernels.matmul.layout import PackedCodes
+from gossamer.core.kernels.matmul.operands import Format, Operands
 from gossamer.core.quantization._tracing.stored import round_inputs
-from gossamer.core.quantization.native.device_check import make_up_operands
-from gossamer.core.quantization.native.operands import Format, Operands
-from gossamer.core.quantization.native.packed_codes import PackedCodes
 
 
 def draw(matrices, rows, inputs, outputs, bits, rotation):
@@ -88,8 +88,8 @@ def _multiply_add(a, b, c):
     return list(c + _in_numpy(multiply, c, a, b))
 
 
-# The module `warps`, for Pallas's interpreter.
-WARPS = types.SimpleNamespace(
+# The module `mosaic`, for Pallas's interpreter.
+MOSAIC = types.SimpleNamespace(
     launch=_launch,
     thread_index=lambda: jnp.arange(128),
     load=_load,

@@ -6,18 +6,18 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.native import few_rows, gpu_product
-from gossamer.core.quantization.native.device_check import make_up_operands
-from gossamer.core.quantization.native.smoothing import SwitchedSmoothing
+from gossamer.core.kernels.check import make_up_operands
+from gossamer.core.kernels.matmul import few_rows, gpu
+from gossamer.core.kernels.matmul.smoothing import SwitchedSmoothing
 
 from . import few_rows_cases as cases
 
 
 @pytest.fixture
 def multiply(monkeypatch):
-    monkeypatch.setattr(gpu_product, "warps", cases.WARPS)
-    monkeypatch.setattr(gpu_product, "_MAX_UNROLL", 2)  # compiles faster, and leaves remainders
-    return lambda x, format: jax.jit(functools.partial(gpu_product.multiply, format=format))(x)
+    monkeypatch.setattr(gpu, "mosaic", cases.MOSAIC)
+    monkeypatch.setattr(gpu, "_MAX_UNROLL", 2)  # compiles faster, and leaves remainders
+    return lambda x, format: jax.jit(functools.partial(gpu.multiply, format=format))(x)
 
 
 @pytest.mark.sampled(0, 1)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 
 from .emulation import prepare_emulation
 

@@ -5,9 +5,9 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.kernels import calls
+from gossamer.core.kernels.cpp import calls
+from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.quantization import matmul, pack
-from gossamer.core.quantization.native.packed_codes import PackedCodes
 from gossamer.core.quantization.tensor import Quantized, dequantize, select, take
 
 

@@ -14,7 +14,7 @@ from ml_dtypes import bfloat16
 from scipy.linalg import hadamard
 from scipy.special import expit, ndtr, softmax
 
-from gossamer.core.kernels import library
+from gossamer.core.kernels.cpp import library
 from gossamer.speech.runtime.numpy_matmul import Site, State, Weight
 
 from .emulation import prepare_emulation

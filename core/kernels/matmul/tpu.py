@@ -13,9 +13,9 @@ import jax.numpy as jnp
 from jax.experimental import pallas
 from jax.experimental.pallas import tpu as pallas_tpu
 
-from ...kernels.library import LINE, WIDE
+from ..cpp.library import LINE, WIDE
+from .layout import GROUP
 from .operands import Format, Operands
-from .packed_codes import GROUP
 
 _WORD = 4  # bytes, so inputs in a line
 _LINES = GROUP // _WORD  # of a group

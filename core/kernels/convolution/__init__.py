@@ -1,0 +1,1 @@
+"""Convolutions with weights that stay packed in 4 or 8 bits."""

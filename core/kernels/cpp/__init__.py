@@ -1,0 +1,1 @@
+"""The native kernels: their C++ sources, the `library` that is built of them, and its `calls`."""

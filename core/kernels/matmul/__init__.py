@@ -1,0 +1,1 @@
+"""Matmuls with weights that stay packed in 4 or 8 bits."""
