@@ -7,7 +7,7 @@
     UppASD      inpsd.dat, or a file it names    each pair twice, mRy
 
 The program is known by the contents.  Every term of a file is used, refused by its name, or named
-in a warning; docs/couplings.md lists them.
+in a warning; each program's module in `_formats` lists them.
 """
 
 import os

@@ -5,6 +5,11 @@
 
 in eV, for spins of the length m of their moments: J and D hold for unit spins, the others do not.
 
+Used: J, its matrices, B, D, single-ion axes and matrices, the field, and their units. As in ESpinS,
+    a block counts only if its `ham_` switch is on; otherwise a warning names it.
+Refused: `spin_glass`, unknown keywords, and the `.inp1.mcin` and `.inp2.mcin` that only prepare a
+    run.
+
 References:
     N. Rezaei, M. Alaei, H. Akbarzadeh, "ESpinS: A program for classical Monte-Carlo simulations of
         spin systems", Computational Materials Science 202, 110947, 2022; `parameters.F90` and

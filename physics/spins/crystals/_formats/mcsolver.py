@@ -5,6 +5,14 @@
 
 in kelvin and angstrom, for spins of the length |spin|; its sign only says how a run starts.
 
+Used: the models Heisenberg and Ising, nine components of J, D, the field, and `alpha` of dipoles.
+    The sign of a spin only sets its initial direction in mcsolver, and is ignored. A spin S gets a
+    moment of 2 S Bohr magnetons; with dipoles, the moments are scaled to give the dipolar strength
+    `alpha`.
+Warned of: a scan of fields, of which the first is taken, and lines that mcsolver does not read
+    either.
+Refused: the XY model (take Heisenberg with a positive Dz), and fields that differ between orbitals.
+
 References:
     L. Liu et al., mcsolver, https://github.com/golddoushi/mcsolver: `fileio.py`, `Lattice.py`,
         `heisenbergLib.c`.

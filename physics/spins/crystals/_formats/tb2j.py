@@ -5,6 +5,10 @@
 in meV for unit spins; each pair counts twice.  One calculation gives J_ani and D only across its
 moments; what it prints along them is no coupling, until those of three directions are merged.
 
+Used: `J_iso`, `J_ani`, `DMI`, single-ion anisotropies, moments.
+Ignored: `Jprime` lines and other fits of the same energies, derivatives, parts by orbital.
+Refused: any other part of a pair, and `exchange_ncl.out`.
+
 References:
     X. He, N. Helbig, M. J. Verstraete, E. Bousquet, "TB2J: A python package for computing magnetic
         interaction parameters", Computer Physics Communications 264, 107938, 2021; `io_txt.py` and

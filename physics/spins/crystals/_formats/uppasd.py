@@ -6,6 +6,16 @@
 in mRy for unit spins; each pair counts twice.  A row of couplings holds for all sites of the type
 of its first one, and for all images of its vector under `sym`.
 
+Used: `posfile`, `momfile`, `exchange` (also as tensors), `dm`, `pd`, `bq`, `anisotropy` with K1 of
+    type 1 or 2, `hfield`, `do_dip`, `sym`, `maptype`, `alat`, `aunits` and the scale factors. The
+    sign of the cubic K1 follows UppASD's code; its manual gives the opposite sign.
+Warned of: pairs whose coupling from i to j differs from that from j to i; rows whose vector ends at
+    no site; and open boundaries, which are ignored. A sample that is one cell thick along an open
+    boundary is read as a film.
+Refused: alloys and other disorder, longitudinal fluctuations, induced moments, lattice dynamics,
+    `sa`, `chir`, `fourx`, `ring`, `biqdm`, K2, and local, electric or demagnetizing fields. All
+    other keywords are ignored.
+
 References:
     O. Eriksson, A. Bergman, L. Bergqvist, J. Hellsvik, "Atomistic Spin Dynamics", 2017;
         `source/Input` and `source/Hamiltonian` of https://github.com/UppASD/UppASD.

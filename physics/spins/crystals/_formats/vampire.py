@@ -5,6 +5,18 @@
 in joules for unit spins; each pair is listed from both ends and counts once.  "Normalised"
 interactions are factors of the constants in the material file.
 
+Used: isotropic, vectorial and tensorial interactions, normalised or in joules; a second block, of
+    biquadratic ones. Of materials: `exchange-matrix`, `biquadratic-exchange-matrix`, second-order
+    uniaxial and fourth-order cubic anisotropy under either of their keywords, their directions,
+    `atomic-spin-moment`, and units such as `!meV`. Of `input`: the applied field, dipoles,
+    `exchange:ab-initio`, and the built-in crystals `sc`, `bcc` and `fcc`, of one material with
+    nearest neighbors.
+Ignored: constraints, shapes of samples, and the rest of `input`.
+Warned of: temperature rescaling, constants that VAMPIRE itself ignores for this cell, and
+    `non-magnetic` atoms, which are removed.
+Refused: other keywords of materials unless their value changes nothing, such as higher anisotropies
+    and alloys; other built-in crystals.
+
 References:
     R. F. L. Evans et al., "Atomistic spin model simulations of magnetic nanomaterials", Journal of
         Physics: Condensed Matter 26, 103202, 2014; `src/unitcell`, `src/exchange` and
