@@ -93,7 +93,7 @@ def _quantize(arguments: _Arguments) -> None:
         _quantize_image_classifier(arguments, options)
         return
     if arguments.samples is not None:
-        from ..core.quantization.standalone.job import quantize_model
+        from ..standalone.job import quantize_model
 
         model, samples, output = arguments.model, arguments.samples, arguments.output
         outcome = quantize_model(model, samples, output, weight_bits=arguments.bits, **options)

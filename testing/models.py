@@ -21,8 +21,9 @@ from ..core.quantization.modules.frameworks import (
     find_linen,
     for_inference,
 )
-from ..core.quantization.pretrained.network import PretrainedNetwork, deployed, load_pretrained
-from ..core.quantization.pretrained.packing import attach_roundings, pack_model
+from ..core.quantization.packed.loading import load_weights
+from ..core.quantization.packed.network import PretrainedNetwork, deployed
+from ..core.quantization.packed.packing import attach_roundings, pack_model
 from ..core.quantization.qat import QuantizedNetwork
 from . import results
 
@@ -222,7 +223,7 @@ def _save_and_load(small: PretrainedNetwork, plain: Any, variables: Any) -> tupl
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "model.safetensors"
         small.save(path)
-        loaded = load_pretrained(path, plain, None if is_of_linen else variables)
+        loaded = load_weights(path, plain, None if is_of_linen else variables)
     if is_of_linen:
         return loaded.module, loaded.params
     if not _is_module(plain):

@@ -25,7 +25,17 @@ from . import onnx_models
 from .physics.spins.crystals.files_test import tb2j
 
 ROOT = Path(gossamer.__file__).parent
-PACKAGES = "core", "speech", "vision", "language", "physics", "papers", "testing", "cli"
+PACKAGES = (
+    "core",
+    "speech",
+    "vision",
+    "language",
+    "physics",
+    "standalone",
+    "papers",
+    "testing",
+    "cli",
+)
 NAMES = {"gossamer": gossamer, "jax": jax, "jnp": jnp, "np": np, "optax": optax}
 # These examples take about ten seconds or more with empty caches, so they are in the third tier.
 LONG_RUNNING = {

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import scipy.stats
 
-from ...core.quantization.standalone.model import StandaloneModel
+from ...standalone.model import StandaloneModel
 
 _CALIBRATING_PHOTOGRAPHS = 10  # Every tenth calibrates, and the others test.
 

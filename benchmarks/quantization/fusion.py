@@ -33,8 +33,8 @@ from gossamer.benchmarks._harness.turns import alternate
 from gossamer.cli.benchmark_scripts import describe_host
 from gossamer.core.models import hub
 from gossamer.core.quantization import load_pretrained
-from gossamer.core.quantization.standalone import _samples, _sources
-from gossamer.core.quantization.standalone._texts import Batch, TextReader
+from gossamer.standalone import _samples, _sources
+from gossamer.standalone._texts import Batch, TextReader
 
 SHAPES = (1, 16), (32, 32), (8, 256)  # texts, and tokens of each
 NUM_IMAGES = 1, 4

@@ -26,15 +26,16 @@ import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's
 import jax
 import numpy as np
 
+from gossamer import load_pretrained
 from gossamer.benchmarks._harness import hub_tasks, onnx_peers, plain_errors
 from gossamer.benchmarks._harness.onnx_peers import as_feed
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.quantization.files import onnx_file
 from gossamer.core.quantization.pretrained import _divergence
-from gossamer.core.quantization.standalone import _samples, _sources
-from gossamer.core.quantization.standalone._texts import TextReader
-from gossamer.core.quantization.standalone.model import StandaloneModel, load_pretrained
+from gossamer.standalone import _samples, _sources
+from gossamer.standalone._texts import TextReader
+from gossamer.standalone.model import StandaloneModel
 
 MODELS = {
     "sentence-transformers/all-MiniLM-L6-v2": hub_tasks.similarity,

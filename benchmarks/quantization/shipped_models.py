@@ -29,9 +29,9 @@ from gossamer.benchmarks._harness import plain_errors
 from gossamer.cli import quantize
 from gossamer.core.audio import reading
 from gossamer.core.files import table_file
-from gossamer.core.quantization.standalone import _answers, _sources
-from gossamer.core.quantization.standalone._sounds import WAVEFORM, SoundReader
 from gossamer.speech.scoring.word_error import word_error_rate
+from gossamer.standalone import _answers, _sources
+from gossamer.standalone._sounds import WAVEFORM, SoundReader
 
 RATE = 16_000
 WAV2VEC = "facebook/wav2vec2-base-960h"

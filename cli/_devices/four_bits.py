@@ -8,8 +8,8 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ...core.quantization.pretrained.network import deployed
-from ...core.quantization.pretrained.packing import pack_model
+from ...core.quantization.packed.network import deployed
+from ...core.quantization.packed.packing import pack_model
 from ...core.quantization.pretrained.post_training import quantize_pretrained
 from ...core.quantization.qat import quantize
 from ...core.quantization.qat_transform import straight_through

@@ -11,7 +11,9 @@ import warnings
 from types import FrameType
 
 # Not `cli`, `benchmarks` or `tests`, which call the library as a user does.
-_OWN_PACKAGES = frozenset({"core", "language", "papers", "physics", "speech", "testing", "vision"})
+_OWN_PACKAGES = frozenset(
+    {"core", "language", "papers", "physics", "speech", "standalone", "testing", "vision"}
+)
 # Libraries whose transformations and wrappers stand between the user's code and ours.
 _FRAMEWORKS = frozenset({"chex", "equinox", "flax", "haiku", "haliax", "jax", "jaxlib", "optax"})
 

@@ -13,6 +13,14 @@ from .in_layers.sites import deploy_variables as deploy_variables
 from .learned_clipping import pact as pact
 from .learned_clipping import pact_plus as pact_plus
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
+from .packed.loading import load_pretrained as load_pretrained
+from .packed.network import PretrainedNetwork as PretrainedNetwork
+from .packed.network import deployed as deployed
+from .packed.packing import pack_model as pack_model
+from .packed.packing import quantized_weights as quantized_weights
+from .packed.packing import round_weights as round_weights
+from .packed.packing import trainable as trainable
+from .packed.self_contained import StandaloneModel as StandaloneModel
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Policy as Policy
 from .policy import clip_labels as clip_labels
@@ -25,12 +33,6 @@ from .policy import nvfp4 as nvfp4
 from .policy import q4_0 as q4_0
 from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
-from .pretrained.network import PretrainedNetwork as PretrainedNetwork
-from .pretrained.network import deployed as deployed
-from .pretrained.packing import pack_model as pack_model
-from .pretrained.packing import quantized_weights as quantized_weights
-from .pretrained.packing import round_weights as round_weights
-from .pretrained.packing import trainable as trainable
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
 from .qat import QuantizedNetwork as QuantizedNetwork
 from .qat import quantize as quantize
@@ -43,7 +45,5 @@ from .quantizers import max_abs as max_abs
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
 from .scaled_weights import ScaledWeight as ScaledWeight
-from .standalone.model import StandaloneModel as StandaloneModel
-from .standalone.model import load_pretrained as load_pretrained
 from .tensor import matmul as matmul
 from .tensor import pack as pack

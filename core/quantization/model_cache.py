@@ -20,7 +20,7 @@ from ._tracing.stored import Stored
 from .files import weight_file
 from .formats._stepped import Stepped
 from .granularity import CHANNEL
-from .pretrained.network import PretrainedNetwork, deployed
+from .packed.network import PretrainedNetwork, deployed
 
 Params = dict[str, Any]
 

@@ -11,7 +11,17 @@ from pathlib import Path
 
 from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
-PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "testing", "cli")
+PACKAGES = (
+    "core",
+    "speech",
+    "vision",
+    "language",
+    "physics",
+    "standalone",
+    "papers",
+    "testing",
+    "cli",
+)
 HEADING = "# Section: "  # in a stub, it starts a table of the reference
 
 

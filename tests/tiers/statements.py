@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ["cli", "core", "language", "physics", "speech", "testing", "vision"]
+PACKAGES = ["cli", "core", "language", "physics", "speech", "standalone", "testing", "vision"]
 FLAGS_VARIABLE = "GOSSAMER_TEST_STATEMENTS"  # names the file of flags, a byte for each statement
 _FUNCTIONS = ast.FunctionDef | ast.AsyncFunctionDef
 

@@ -1,6 +1,6 @@
 """Remembers how calls used a model's batch statistics, which `pack_model` cannot see by itself.
 
-Nothing here changes a result. `pretrained.batch_statistics` reads it, to refuse a model whose file
+Nothing here changes a result. `packed.batch_statistics` reads it, to refuse a model whose file
 would lack its trained statistics. A "fingerprint" is the bytes of an array.
 """
 

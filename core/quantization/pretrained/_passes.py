@@ -17,13 +17,13 @@ from .._tracing import sharding
 from .._tracing.candidates import Batch
 from .._tracing.layouts import Layout
 from .._tracing.stored import Stored
+from ..packed.network import deployed
 from ..policy import quantize_rows
 from . import _divergence, _grams, _rounding
 from ._blocks import Block, CutFunction, Stream, to_device
 from ._graph import Part
 from ._journal import RoundedBlocks
 from ._sensitivity import Tape
-from .network import deployed
 
 # The time of each pass for whisper-small, in percent.
 _PASS_TIMES = {"rounding": 72, "measuring sensitivity": 20, "comparing": 8}

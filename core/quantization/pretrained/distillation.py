@@ -30,8 +30,8 @@ from ...training.numbered_batches import NumberedBatches
 from .._tracing.candidates import Batch
 from .._tracing.stored import is_stored
 from .._tracing.trainable import apply_gains, no_gains
+from ..packed.network import PretrainedNetwork, deployed
 from . import _divergence
-from .network import PretrainedNetwork, deployed
 from .post_training import check_params, split_batches
 
 _VALIDATIONS = 4  # in one run

@@ -32,11 +32,11 @@ from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.lora import list_factors
 from .._tracing.stored import Stored, is_stored
 from ..modules.frameworks import ModuleFunction, as_function, for_inference
+from ..packed.network import PretrainedNetwork, make_report
 from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _journal, _own_format, _passes, _rounding
 from ._blocks import CutFunction
 from ._graph import Part
-from .network import PretrainedNetwork, make_report
 
 
 @locks.holding("checkpoints", _journal.lock_if_alone)

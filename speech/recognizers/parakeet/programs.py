@@ -16,7 +16,7 @@ import numpy as np
 from ....core.kernels import blas
 from ....core.kernels.cpp import calls
 from ....core.programs import compiled
-from ....core.quantization.pretrained.network import for_inference
+from ....core.quantization.packed.network import for_inference
 from ...decoding.beam import split_logits
 from ...runtime.numpy_layers import ArrayNetwork
 from . import mel, network

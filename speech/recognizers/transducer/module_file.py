@@ -18,8 +18,8 @@ from ....core.quantization._tracing.stored import is_stored
 from ....core.quantization._tracing.traced import has_weights
 from ....core.quantization.files import packed_file
 from ....core.quantization.modules import frameworks, marks, named_policies
-from ....core.quantization.pretrained import network
-from ....core.quantization.pretrained.network import PretrainedNetwork
+from ....core.quantization.packed import network
+from ....core.quantization.packed.network import PretrainedNetwork
 from ....core.replicas.copies import average_copies
 from ...config import packed_module
 from ...config.packed_module import Description

@@ -17,7 +17,17 @@ from gossamer.cli import _messages
 from gossamer.core.guards import extras
 
 ROOT = Path(__file__).parents[3]
-SOURCES = ("cli", "core", "language", "papers", "physics", "speech", "testing", "vision")
+SOURCES = (
+    "cli",
+    "core",
+    "language",
+    "papers",
+    "physics",
+    "speech",
+    "standalone",
+    "testing",
+    "vision",
+)
 # Packages that jax, optax and orbax require, and the one of users who take the fixtures.
 IMPLIED = {"jaxlib", "absl-py", "pytest"}
 # Imports that do without a package, or that come after a call of `extras.require`.

@@ -63,8 +63,7 @@ def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
         (
             "onnxruntime",
             "ORT_DISABLE_TELEMETRY",
-            "from gossamer.core.quantization.standalone import _comparison;"
-            "_comparison.import_onnx_runtime()",
+            "from gossamer.standalone import _comparison;_comparison.import_onnx_runtime()",
         ),
         (
             "torch",  # which is imported before transformers
@@ -115,7 +114,7 @@ def test_the_manual_names_each_switch_and_no_other_module_does():
     names = [*outside.SWITCHES, *(name for name in outside.ray_switches() if name != "HOME")]
     manual = (ROOT / "docs/network.md").read_text(encoding="utf-8")
     assert [name for name in names if name not in manual] == []
-    folders = "benchmarks", "cli", "core", "language", "physics", "speech", "vision"
+    folders = "benchmarks", "cli", "core", "language", "physics", "speech", "standalone", "vision"
     sources = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
     quoted = re.compile('"(' + "|".join(names) + ')"')
     assert [x.name for x in sources if quoted.search(x.read_text("utf-8"))] == ["outside.py"]

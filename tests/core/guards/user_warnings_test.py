@@ -45,7 +45,17 @@ def test_a_thread_without_user_code_warns_too():
 @pytest.mark.checkout
 def test_only_faulty_installations_have_another_category():
     root = Path(gossamer.__file__).parent
-    folders = "cli", "core", "language", "papers", "physics", "speech", "testing", "vision"
+    folders = (
+        "cli",
+        "core",
+        "language",
+        "papers",
+        "physics",
+        "speech",
+        "standalone",
+        "testing",
+        "vision",
+    )
     paths = [path for folder in folders for path in (root / folder).rglob("*.py")]
     direct = {path.stem for path in paths if re.search(rb"\bwarnings\.warn\(", path.read_bytes())}
     assert direct == {"installation", "user_warnings"}

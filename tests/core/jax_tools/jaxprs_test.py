@@ -8,7 +8,7 @@ from jax.extend.core import jaxprs_in_params
 import gossamer
 from gossamer.core.jax_tools import jaxprs
 from gossamer.core.mesh_nodes.ownership import find_ownership
-from gossamer.core.quantization.pretrained.network import for_inference
+from gossamer.core.quantization.packed.network import for_inference
 
 from ...arrays import draw_on_device as draw
 

@@ -8,8 +8,8 @@ from jax.experimental import serialize_executable
 from onnx import TensorProto, helper
 
 import gossamer
-from gossamer.core.quantization.pretrained.network import describe
-from gossamer.core.quantization.standalone.model import StandaloneModel
+from gossamer.core.quantization.packed.network import describe
+from gossamer.standalone.model import StandaloneModel
 
 from ... import onnx_models
 from ...onnx_models import Builder

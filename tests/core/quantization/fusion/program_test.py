@@ -7,7 +7,7 @@ import pytest
 
 from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed, quantize_pretrained
-from gossamer.core.quantization.pretrained.network import for_inference
+from gossamer.core.quantization.packed.network import for_inference
 
 pytestmark = pytest.mark.skipif(
     not calls.register() or jax.default_backend() != "cpu", reason="needs the kernels of a CPU"

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 from gossamer.core.files import locks
+from gossamer.core.quantization.packed.network import PretrainedNetwork, Report
 from gossamer.core.quantization.pretrained import version
-from gossamer.core.quantization.pretrained.network import PretrainedNetwork, Report
 from gossamer.core.quantization.pretrained.version import QUANTIZER_VERSION
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.recognizers.whisper import quantized_weights

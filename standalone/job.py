@@ -6,12 +6,12 @@ from typing import Any, NamedTuple
 
 import jax
 
-from ...files import whole_file
-from ...guards import extras
-from ...models.onnx_files import OWN_GRAPHS
-from ..files import onnx_file
-from ..pretrained.network import for_inference
-from ..pretrained.post_training import quantize_pretrained, split_batches
+from ..core.files import whole_file
+from ..core.guards import extras
+from ..core.models.onnx_files import OWN_GRAPHS
+from ..core.quantization.files import onnx_file
+from ..core.quantization.packed.network import for_inference
+from ..core.quantization.pretrained.post_training import quantize_pretrained, split_batches
 from . import _comparison, _samples, _sources
 from ._batching import Samples
 from ._comparison import ONNX_RUNTIME, Figures, Run

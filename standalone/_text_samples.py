@@ -7,8 +7,8 @@ from pathlib import Path
 
 import numpy as np
 
-from ...files import table_file, table_source, text_file
-from ...onnx_graphs.graph import Input
+from ..core.files import table_file, table_source, text_file
+from ..core.onnx_graphs.graph import Input
 from . import _batching
 from ._batching import Samples
 from ._texts import Batch, Text, TextReader

@@ -3,7 +3,7 @@
 import jax.numpy as jnp
 import numpy as np
 
-from gossamer.core.quantization.standalone._heads import Head
+from gossamer.standalone._heads import Head
 
 
 def test_a_float16_embedding_is_normalized_though_its_squares_overflow():

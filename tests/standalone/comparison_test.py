@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossamer.core.quantization.standalone._comparison import Figures, find_warnings
+from gossamer.standalone._comparison import Figures, find_warnings
 
 GOOD = Figures(0.01, True, 1.0, "gossamer", 2.0, "ONNX Runtime")
 

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from ...guards import extras, outside
-from ...guards.resources import count_cores
-from ..pretrained import _divergence
+from ..core.guards import extras, outside
+from ..core.guards.resources import count_cores
+from ..core.quantization.pretrained import _divergence
 from ._sources import Source
 from ._texts import Batch
 

@@ -17,24 +17,24 @@ import json
 import os
 import zlib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, overload
+from typing import Any
 
 import jax
 import numpy as np
 from jax.core import Tracer
 
-from ...files import caching
-from ...files.image_rules import ImageRules
-from ...guards import limits
-from ...kernels.cpp import calls
-from ...onnx_graphs import storage
-from ...onnx_graphs.function import GraphFunction
-from ...onnx_graphs.positions import limit_length
-from ...programs import compiled
-from ..files import packed_file, weight_file
-from ..fusion.inference import Inference
-from ..pretrained import network, packed_layers
-from ..pretrained.network import PretrainedNetwork, for_inference
+from ..core.files import caching
+from ..core.files.image_rules import ImageRules
+from ..core.guards import limits
+from ..core.kernels.cpp import calls
+from ..core.onnx_graphs import storage
+from ..core.onnx_graphs.function import GraphFunction
+from ..core.onnx_graphs.positions import limit_length
+from ..core.programs import compiled
+from ..core.quantization.files import packed_file, weight_file
+from ..core.quantization.fusion.inference import Inference
+from ..core.quantization.packed import loading, network
+from ..core.quantization.packed.network import PretrainedNetwork, for_inference
 from . import _answers
 from ._heads import Head
 from ._images import ImageReader
@@ -46,6 +46,7 @@ FORMAT = "gossamer-standalone-3"
 _EARLIER_FORMATS = "gossamer-standalone-1", "gossamer-standalone-2"
 _DESCRIPTION = "[description]"  # the name of that tensor among the parameters
 _SOURCES = (
+    "standalone",
     "core/quantization",
     "core/onnx_graphs",
     "core/depthwise.py",
@@ -259,61 +260,9 @@ class StandaloneModel(PretrainedNetwork):
         return json.dumps(description).encode()
 
 
-@overload
-def load_pretrained(
-    path: str | os.PathLike[str], apply: None = None, like: Any = None
-) -> StandaloneModel: ...
-@overload
-def load_pretrained(
-    path: str | os.PathLike[str], apply: object, like: Any = None
-) -> PretrainedNetwork: ...
-def load_pretrained(
-    path: str | os.PathLike[str], apply: Any = None, like: Any = None
-) -> PretrainedNetwork:
-    """Loads a quantized model from a file.
-
-    The file can come from post-training quantization (`quantize_pretrained` or the
-    ``gossamer quantize`` command) or from quantization-aware training (`pack_model`, or
-    `speech.save` for the papers' models).
-
-    Args:
-        path: the path of the model file.
-        apply: the original float function or module. Omit it for a file written by
-            ``gossamer quantize``, which includes the computation graph. An NNX or Equinox module is
-            copied, and the copy runs in inference mode.
-        like: a template for the parameter pytree: the function's float parameters or their shapes.
-            It is needed only if the pytree has containers other than dictionaries, lists and
-            tuples. For an Equinox module that was saved with state, pass a newly created
-            ``equinox.nn.State``.
-
-    Returns:
-        A `PretrainedNetwork`, or a `StandaloneModel` if `apply` is omitted.
-
-    Raises:
-        ValueError: if the file is corrupt, has an unsupported format, or belongs to a different
-            NNX or Equinox model. A Linen module or a function is not compared with the file: like
-            Flax's ``apply``, it ignores weights that it does not use.
-
-    Example:
-        >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
-        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
-        >>> small = gossamer.quantize_pretrained(apply, params, batches)
-        >>> small.save("small.safetensors")
-        >>> loaded = gossamer.load_pretrained("small.safetensors", apply)
-        >>> loaded.apply(loaded.params, batches[0]).shape
-        (32, 32)
-    """
-    if packed_file.read_format(path) in packed_layers.FORMATS:
-        return packed_layers.load(path, apply)
-    if apply is not None:
-        return network.load_pretrained(path, apply, like)
-    return _load_standalone(path)
-
-
-def _load_standalone(path: str | os.PathLike[str]) -> StandaloneModel:
+def load_model(path: str | os.PathLike[str]) -> StandaloneModel:
     """Loads a file that holds its own graph, as compressed JSON in a tensor among the weights."""
-    loaded = network.load_pretrained(path, _no_function)
+    loaded = loading.load_weights(path, _no_function)
     if not isinstance(loaded.params, dict) or _DESCRIPTION not in loaded.params:
         raise ValueError(
             f"{os.fspath(path)}: the file contains only weights, without a computation graph. Pass "

@@ -30,7 +30,7 @@ from ..files import network_file
 from ..fusion.inference import Inference
 from ..fusion.program import fuse
 from ..in_layers.sites import is_deployed_by_layers
-from ..modules import equinox_modules, linen_variables, marks
+from ..modules import linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
 from ..qat import QuantizedNetwork, find_function, quantize
 from . import _module_file
@@ -246,38 +246,6 @@ def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
     return fuse(deployed(function))
 
 
-def load_pretrained(
-    path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
-) -> PretrainedNetwork:
-    """Loads a file of packed weights, and pairs them with the model that they belong to.
-
-    Args:
-        path: a file that `PretrainedNetwork.save` or `network_file.save` wrote.
-        apply: the model, as a module or as a function ``(params, *inputs)``.
-        like: the parameters or their shapes, as a template for the pytree structure; not needed for
-            plain dicts, lists and tuples. For a stateful Equinox module, its ``State``.
-    """
-    if isinstance(apply, type):
-        name = apply.__name__
-        raise TypeError(f"`apply` must be an instance, got the class {name}. Pass `{name}(...)`.")
-    if isinstance(apply, QuantizedNetwork):
-        apply = find_function(apply).function
-    function = as_function(apply)
-    if isinstance(function, ModuleFunction) and (like is None or equinox_modules.is_state(like)):
-        # An NNX or Equinox module is its own template; `like` can only be an Equinox state here.
-        function, params, notes = _module_file.read(path, function.with_state(like))
-    else:
-        params, notes = network_file.read(path, like)
-    # A model trained with `straight_through` may be saved without Linen's outer key "params".
-    if find_linen(function) is not None and isinstance(params, Mapping) and "params" not in params:
-        params = {"params": params}
-    # A file that `network_file.save` wrote has no report, so count the sizes anew.
-    if "report" not in notes:
-        return describe(function, params)
-    report = Report(**notes["report"], float_convolutions=_name_float_convolutions(params))
-    return PretrainedNetwork(function, params, report)
-
-
 def describe(function: Callable[..., Any], params: Any) -> PretrainedNetwork:
     """Wraps packed weights in a `PretrainedNetwork`, with a report whose divergence is NaN."""
     leaves = jax.tree.leaves(params, is_stored)
@@ -296,7 +264,7 @@ def make_report(params: Any, float_bytes: int, divergence: float, *, logits: boo
     }
     num_bytes = sum(map(_count_deployed_bytes, leaves.values()))
     elements = sum(math.prod(leaf.shape) for leaf in leaves.values())
-    float_convolutions = _name_float_convolutions(params)
+    float_convolutions = name_float_convolutions(params)
     return Report(
         bits,
         8 * num_bytes / elements,
@@ -322,7 +290,7 @@ def _count_deployed_bytes(leaf: Any) -> int:
     return math.prod(leaf.shape) * leaf.quantizer.bits // 8 + scale_bytes
 
 
-def _name_float_convolutions(params: Any) -> tuple[str, ...]:
+def name_float_convolutions(params: Any) -> tuple[str, ...]:
     """Returns the paths of the quantized convolution kernels that run dequantized, in float."""
     return tuple(
         name

@@ -12,7 +12,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from ...onnx_graphs.graph import Input
+from ..core.onnx_graphs.graph import Input
 from ._texts import Batch
 
 Shapes = Mapping[str, tuple[int, ...]]

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...onnx_graphs.graph import Input
+from ..core.onnx_graphs.graph import Input
 from ._texts import MASK, Batch
 
 TOKENS, BATCH_TOKENS = 20_000, 1024  # tokens or frames of all batches, and of one

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 
-from ...guards import extras
+from ..core.guards import extras
 
 if TYPE_CHECKING:
     import tokenizers

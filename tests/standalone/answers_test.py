@@ -2,9 +2,9 @@
 
 import numpy as np
 
-from gossamer.core.quantization.standalone import _answers, _sources
+from gossamer.standalone import _answers, _sources
 
-from .... import onnx_models
+from .. import onnx_models
 
 
 def test_ctc_merges_repeats_unless_a_blank_parts_them():

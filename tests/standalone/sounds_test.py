@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.quantization.standalone._sounds import SoundReader
+from gossamer.standalone._sounds import SoundReader
 
-from ...audio.media import ffmpeg, needs_ffmpeg
+from ..core.audio.media import ffmpeg, needs_ffmpeg
 
 RATE = 16_000
 READER = SoundReader(RATE, False, [])

@@ -9,10 +9,10 @@ import safetensors.numpy
 import tokenizers
 
 from gossamer.core.models import onnx_files
-from gossamer.core.quantization.standalone._sources import open_source
+from gossamer.standalone._sources import open_source
 
-from .... import onnx_models
-from ....onnx_models import write_json
+from .. import onnx_models
+from ..onnx_models import write_json
 
 
 @pytest.fixture

@@ -69,7 +69,7 @@ class SoundReader:
 
     def _read(self, path: str | os.PathLike[str], first_seconds: float | None) -> np.ndarray:
         """Reads the mean of a file's channels at the model's rate."""
-        from ...audio import blocks, containers, reading  # which need the extra `speech`
+        from ..core.audio import blocks, containers, reading  # which need the extra `speech`
 
         path = pathlib.Path(path)
         seconds = first_seconds or _MAX_SECONDS + 1  # enough to tell that it is too long

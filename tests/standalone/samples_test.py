@@ -7,15 +7,10 @@ import pytest
 from onnx import TensorProto
 
 from gossamer.core.onnx_graphs.graph import Input
-from gossamer.core.quantization.standalone import (
-    _array_samples,
-    _samples,
-    _sources,
-    _text_samples,
-)
+from gossamer.standalone import _array_samples, _samples, _sources, _text_samples
 
-from .... import onnx_models
-from ....onnx_models import draw_texts
+from .. import onnx_models
+from ..onnx_models import draw_texts
 
 
 def takes(**shapes):

@@ -19,8 +19,8 @@ from gossamer.cli.main import main
 from gossamer.core.files import whole_file
 from gossamer.core.kernels.cpp import calls
 
-from .... import onnx_models
-from ....onnx_models import draw_texts, write_json
+from .. import onnx_models
+from ..onnx_models import draw_texts, write_json
 
 FLOAT, INT64 = onnx.TensorProto.FLOAT, onnx.TensorProto.INT64
 TEXTS = draw_texts(50, lengths=(1, 5, 15, 60))

@@ -17,8 +17,8 @@ from typing import Any
 
 import numpy as np
 
-from ...files import text_file
-from ...onnx_graphs.graph import Input
+from ..core.files import text_file
+from ..core.onnx_graphs.graph import Input
 from . import _batch_axes, _batching
 from ._batch_axes import Axes, Shapes
 from ._batching import Samples

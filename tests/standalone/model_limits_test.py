@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 import gossamer
-from gossamer.core.quantization.pretrained.network import describe
-from gossamer.core.quantization.standalone._sources import open_source
-from gossamer.core.quantization.standalone.model import StandaloneModel
+from gossamer.core.quantization.packed.network import describe
+from gossamer.standalone._sources import open_source
+from gossamer.standalone.model import StandaloneModel
 
-from .... import onnx_models
+from .. import onnx_models
 
 
 @pytest.mark.release

@@ -3,8 +3,8 @@
 import json
 from typing import Any
 
-from ...models import tensor_files
-from ...models.model_files import ModelFiles
+from ..core.models import tensor_files
+from ..core.models.model_files import ModelFiles
 
 _POOLINGS = {"cls_token": "cls", "max_tokens": "max", "mean_tokens": "mean"}  # in the order joined
 

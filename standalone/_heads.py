@@ -8,7 +8,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...jax_tools import trees
+from ..core.jax_tools import trees
 from ._texts import MASK
 
 SPAN_OUTPUTS = "start_logits", "end_logits"

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...models import model_files, onnx_files, tensor_files
-from ...models.model_files import ModelFiles
-from ...onnx_graphs import OnnxNetwork, from_onnx
-from ...onnx_graphs.positions import limit_length
+from ..core.models import model_files, onnx_files, tensor_files
+from ..core.models.model_files import ModelFiles
+from ..core.onnx_graphs import OnnxNetwork, from_onnx
+from ..core.onnx_graphs.positions import limit_length
 from . import _embeddings, _images, _sounds
 from ._heads import SPAN_OUTPUTS, Head
 from ._images import ImageReader

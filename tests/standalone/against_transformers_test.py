@@ -11,9 +11,9 @@ import pytest
 
 import gossamer
 from gossamer.cli.main import main
-from gossamer.core.quantization.pretrained.network import describe
-from gossamer.core.quantization.standalone._sources import open_source
-from gossamer.core.quantization.standalone.model import StandaloneModel
+from gossamer.core.quantization.packed.network import describe
+from gossamer.standalone._sources import open_source
+from gossamer.standalone.model import StandaloneModel
 
 from . import miniatures
 

@@ -1,0 +1,1 @@
+"""Packed models: `pack_model` makes them, `load_pretrained` opens them, `deployed` runs them."""
