@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from ..core.audio import reading, segments
 from ..core.guards.texts import show
 from ..speech import api
+from ..speech.audio.files import reading, segments
 from ..speech.corpora import learned, manifest_file
 from ..speech.corpora.records import Row
 from ..speech.pipeline.pipeline import Pipeline

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, get_args
 
 import numpy as np
 
-from ..core.audio import reading, tracks
 from ..core.files import whole_file
 from ..core.guards import user_warnings
 from ..core.kernels import blas
 from .audio import channel_choice
+from .audio.files import reading, tracks
 from .config import default_model
 from .pipeline import formats, inputs
 from .pipeline.engine import Engine, Result

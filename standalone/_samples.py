@@ -6,8 +6,8 @@ from pathlib import Path
 import jax
 import numpy as np
 
-from ..core.audio import suffixes
 from ..core.files import folder_walk, images, text_file
+from ..speech import suffixes
 from . import _array_samples, _batching, _text_samples
 from ._batching import Samples
 from ._images import ImageReader

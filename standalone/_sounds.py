@@ -69,7 +69,11 @@ class SoundReader:
 
     def _read(self, path: str | os.PathLike[str], first_seconds: float | None) -> np.ndarray:
         """Reads the mean of a file's channels at the model's rate."""
-        from ..core.audio import blocks, containers, reading  # which need the extra `speech`
+        from ..speech.audio.files import (  # which need the extra `speech`
+            blocks,
+            containers,
+            reading,
+        )
 
         path = pathlib.Path(path)
         seconds = first_seconds or _MAX_SECONDS + 1  # enough to tell that it is too long

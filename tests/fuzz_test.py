@@ -23,7 +23,6 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import sphere
 from gossamer.core.runs import run_folder
 from gossamer.language.classification import classifier
 from gossamer.language.texts import data as texts
@@ -31,6 +30,7 @@ from gossamer.language.translation import parallel, translator
 from gossamer.physics.excitons.files import measured_file
 from gossamer.physics.spins import crystals
 from gossamer.speech import audio
+from gossamer.speech.audio.files import sphere
 from gossamer.speech.corpora import alternatives, fisher, manifest_file, sclite
 from gossamer.speech.graphs import arpa, decoding_graph, graph_decoding, lexicon
 from gossamer.speech.jobs import language_model

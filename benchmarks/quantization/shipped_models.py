@@ -27,8 +27,8 @@ import soundfile
 import gossamer
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.cli import quantize
-from gossamer.core.audio import reading
 from gossamer.core.files import table_file
+from gossamer.speech.audio.files import reading
 from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.standalone import _answers, _sources
 from gossamer.standalone._sounds import WAVEFORM, SoundReader

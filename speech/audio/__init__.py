@@ -1,5 +1,5 @@
 """Waveforms: reading, choosing channels, cutting at pauses, and batching."""
 
-from ...core.audio.reading import AudioError as AudioError
-from ...core.audio.reading import read as read
-from ...core.audio.reading import stream as stream
+from .files.reading import AudioError as AudioError
+from .files.reading import read as read
+from .files.reading import stream as stream

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from ...core.audio import containers, duration, headerless, joined_files, sphere
-from ...core.audio.reading import TIME_ROUNDING
 from ...core.files import record_folder, whole_file
 from ...core.guards import paths
+from ..audio.files import containers, duration, headerless, joined_files, sphere
+from ..audio.files.reading import TIME_ROUNDING
 from . import speech_rate
 from ._prepared import Prepared, Split
 from ._rows import Reading, Row

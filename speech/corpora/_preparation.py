@@ -12,9 +12,9 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core.audio import joined_files, segments, sphere
-from ...core.audio.reading import AudioError
 from ...core.files import data_folder, record_folder
+from ..audio.files import joined_files, segments, sphere
+from ..audio.files.reading import AudioError
 from . import _clips, dependencies, fingerprints
 from ._rows import Reading, Row
 

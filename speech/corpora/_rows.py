@@ -8,8 +8,8 @@ import dataclasses
 import pathlib
 from typing import Literal, NamedTuple
 
-from ...core.audio.reading import MAX_SECONDS
 from ...core.files.table_rules import TableRules
+from ..audio.files.reading import MAX_SECONDS
 
 
 class Row(NamedTuple):

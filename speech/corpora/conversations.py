@@ -14,12 +14,12 @@ import pathlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from ...core.audio import sphere
-from ...core.audio.reading import AudioError
 from ...core.files import folder_walk, whole_file
 from ...core.guards import extras, texts
 from ...core.guards.paths import as_bytes
 from .._written import make_target
+from ..audio.files import sphere
+from ..audio.files.reading import AudioError
 
 with extras.needed("speech"):
     import soundfile

@@ -12,8 +12,8 @@ from typing import Any
 
 import numpy as np
 
-from ...core.audio import reading
 from ...core.guards import limits
+from ..audio.files import reading
 from ..config.run import DataConfig
 from ..text import Vocabulary
 from . import manifest_file, records, source_index, speech_rate

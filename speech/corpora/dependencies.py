@@ -10,11 +10,12 @@ from ...core.files import caching
 
 # The code that decides what becomes of a row.
 _CODE = (
-    "core/audio",
     "core/files",
     "speech/_written.py",
+    "speech/audio/files",
     "speech/corpora",
     "speech/languages.py",
+    "speech/suffixes.py",
     "speech/text.py",
 )
 

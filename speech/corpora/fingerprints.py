@@ -14,10 +14,10 @@ from typing import Any
 
 import numpy as np
 
-from ...core.audio import lost_sound, reading
-from ...core.audio.blocks import OpenRecording
-from ...core.audio.containers import FFMPEG, open_audio
 from ...core.files import whole_file
+from ..audio.files import lost_sound, reading
+from ..audio.files.blocks import OpenRecording
+from ..audio.files.containers import FFMPEG, open_audio
 
 FULL_SCALE = 32768  # of 16-bit samples
 _CACHE = "sample-hashes.json"  # in a folder of recordings that an earlier release prepared

@@ -23,9 +23,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from ...core.audio import suffixes
 from ...core.files import folder_walk, table_file, table_source, text_file
 from ...core.files.table_rules import CURRENT_RULES, TableRules, fold_split
+from .. import suffixes
 from . import kaldi_commands, lhotse_cuts
 
 Columns = dict[str, Any]  # by name, without empty ones

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core.audio.reading import AudioError
 from ...core.files import cache_entries, cache_kinds, record_folder
 from ...core.guards import paths, user_warnings
+from ..audio.files.reading import AudioError
 from . import _clips, _older_folders, _preparation, speech_rate
 from ._prepared import Prepared as Prepared
 from ._prepared import Split

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core.audio import segments
-from ...core.audio.reading import MAX_SECONDS, AudioError
 from ...core.guards import extras, resources
 from ...core.guards.paths import as_bytes
+from ..audio.files import segments
+from ..audio.files.reading import MAX_SECONDS, AudioError
 from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row
 

@@ -14,8 +14,8 @@ import jax
 import numpy as np
 import rich.console
 
-from ...core.audio import reading
 from ...core.runs.progress import Amount
+from ..audio.files import reading
 from ..corpora.corpus import Utterance, Utterances
 from ..features import mel
 from ..pipeline.engine import Engine

@@ -13,13 +13,13 @@ from typing import Any, BinaryIO, NamedTuple, cast
 
 import numpy as np
 
-from ...core.audio import joined_files, ogg_chains, suffixes, tracks
-from ...core.audio.blocks import Sequential
-from ...core.audio.file_bytes import MAX_STRAY_BYTES
-from ...core.audio.reading import convert
 from ...core.files import folder_walk
 from ...core.guards import extras, texts, user_warnings
-from .. import audio
+from .. import audio, suffixes
+from ..audio.files import joined_files, ogg_chains, tracks
+from ..audio.files.blocks import Sequential
+from ..audio.files.file_bytes import MAX_STRAY_BYTES
+from ..audio.files.reading import convert
 from . import terminal
 
 with extras.needed("speech"):

@@ -9,8 +9,8 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from ...core.audio import duration
 from ...core.guards import texts
+from ..audio.files import duration
 from ..transcript import Transcript, Word, join_characters, join_texts
 from . import _cues
 

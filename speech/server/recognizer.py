@@ -8,8 +8,8 @@ from typing import Protocol
 
 import numpy as np
 
-from ...core.audio import reading
 from .. import languages
+from ..audio.files import reading
 from ..decoding import biasing
 from ..pipeline.engine import Engine
 from ..pipeline.formats import Recording

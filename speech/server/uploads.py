@@ -16,9 +16,9 @@ from typing import IO
 
 import numpy as np
 
-from ...core.audio import containers, duration, reading, tracks
-from ...core.audio.blocks import BLOCK, MOST_FRAMES, AudioError, OpenRecording
 from ...core.guards import limits
+from ..audio.files import containers, duration, reading, tracks
+from ..audio.files.blocks import BLOCK, MOST_FRAMES, AudioError, OpenRecording
 from . import notices
 from .errors import ApiError, ClientGoneError
 from .settings import Limits

@@ -8,10 +8,10 @@ prepared data are deleted, another digest is therefore no proof that the user ch
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from ...core.audio import containers
 from ...core.files.table_rules import TableRules
 from ...core.guards import user_warnings
 from ...core.runs import data_digest
+from ..audio.files import containers
 from ..corpora.records import Row
 
 

@@ -15,7 +15,7 @@ from PIL import Image
 
 from gossamer.cli.main import main
 
-from ..core.audio import media
+from ..speech.audio.files import media
 from . import write_archive
 
 _STEPS = "--learners 1 --optimizer.steps 2 --log-every 1"

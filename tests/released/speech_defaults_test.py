@@ -11,7 +11,7 @@ from gossamer.speech.config.bundled import PACKED
 from gossamer.speech.recognizers.transducer import recognizer
 from gossamer.speech.text import spell_digits
 
-from ..core.audio.media import ffmpeg, needs_ffmpeg
+from ..speech.audio.files.media import ffmpeg, needs_ffmpeg
 from . import speech_defaults
 
 # The archive's "live call" is left out: its mix of two talkers gives words that rounding decides.

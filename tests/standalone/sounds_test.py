@@ -6,7 +6,7 @@ import soundfile
 
 from gossamer.standalone._sounds import SoundReader
 
-from ..core.audio.media import ffmpeg, needs_ffmpeg
+from ..speech.audio.files.media import ffmpeg, needs_ffmpeg
 
 RATE = 16_000
 READER = SoundReader(RATE, False, [])

@@ -29,7 +29,6 @@ with extras.needed("export"):
 CODE = (
     "__init__.py",
     "core/__init__.py",
-    "core/audio",
     "core/files/__init__.py",
     "core/files/folder_walk.py",
     "core/files/locks.py",
@@ -44,6 +43,7 @@ CODE = (
     "speech/pipeline",
     "speech/runtime/__init__.py",
     "speech/runtime/transcriber",
+    "speech/suffixes.py",
     "speech/text.py",
     "speech/transcript.py",
 )

@@ -36,7 +36,7 @@ UNGUARDED = {
     ("core/runs/checksums.py", "google_crc32c"),
     ("core/training/_ray_policies.py", "ray"),
     ("core/training/_ray_train.py", "ray"),
-    ("core/audio/blocks.py", "soxr"),
+    ("speech/audio/files/blocks.py", "soxr"),
     ("vision/cropping.py", "cykooz_resizer"),
 }
 

@@ -13,8 +13,8 @@ import soundfile
 
 from gossamer import speech
 from gossamer.cli.main import main
-from gossamer.core.audio import tracks
 from gossamer.speech import audio
+from gossamer.speech.audio.files import tracks
 from gossamer.speech.corpora import corpus
 from gossamer.speech.pipeline import inputs
 from gossamer.speech.server import uploads

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio.reading import AudioError
+from gossamer.speech.audio.files.reading import AudioError
 from gossamer.speech.corpora import conversations
 from gossamer.speech.corpora.conversations import Segment
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import reading
+from gossamer.speech.audio.files import reading
 from gossamer.speech.corpora import fingerprints
 
 

@@ -8,7 +8,7 @@ from gossamer import speech
 from gossamer.core.files.table_rules import TableRules
 from gossamer.speech.corpora import corpus, kaldi_commands
 
-from ...core.audio.shorten import write_mu_law
+from ..audio.files.shorten import write_mu_law
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio.reading import AudioError
+from gossamer.speech.audio.files.reading import AudioError
 from gossamer.speech.corpora import corpus, ldc, sclite
 
-from ...core.audio.shorten import write_mu_law
+from ..audio.files.shorten import write_mu_law
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ import pytest
 import soundfile
 
 from gossamer import speech
-from gossamer.core.audio import segments
 from gossamer.core.files.table_rules import TableRules
+from gossamer.speech.audio.files import segments
 from gossamer.speech.corpora import corpus
 
-from ...core.audio.media import encode
+from ..audio.files.media import encode
 
 pytestmark = pytest.mark.slow
 

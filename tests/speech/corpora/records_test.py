@@ -16,12 +16,12 @@ import pytest
 import soundfile
 
 from gossamer import speech
-from gossamer.core.audio import reading, segments
 from gossamer.core.files import cache_entries, record_folder
 from gossamer.core.files.table_rules import TableRules
+from gossamer.speech.audio.files import reading, segments
 from gossamer.speech.corpora import _clips, _preparation, corpus, fingerprints
 
-from ...core.audio.media import encode
+from ..audio.files.media import encode
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from gossamer.speech.server.errors import ApiError
 from gossamer.speech.server.settings import Limits
 from gossamer.speech.server.space import Space
 
-from ...core.audio.media import needs_ffmpeg
+from ..audio.files.media import needs_ffmpeg
 
 TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(16_000) / 8000)  # 2 s
 

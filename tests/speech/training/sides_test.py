@@ -21,7 +21,7 @@ from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 from gossamer.speech.training import loader, training_data
 from gossamer.speech.transcript import Transcript
 
-from ...core.audio.media import ffmpeg, needs_ffmpeg
+from ..audio.files.media import ffmpeg, needs_ffmpeg
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from gossamer.speech.corpora import alternatives
 from gossamer.speech.training import training_data
 from gossamer.speech.training.training_data import RemoteBatches
 
-from ...core.audio.media import ffmpeg, needs_ffmpeg
+from ..audio.files.media import ffmpeg, needs_ffmpeg
 
 
 @pytest.fixture

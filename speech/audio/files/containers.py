@@ -26,8 +26,8 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import numpy as np
 
-from ..guards import extras, user_warnings
-from ..guards.paths import as_bytes
+from ....core.guards import extras, user_warnings
+from ....core.guards.paths import as_bytes
 from . import _lengths, headerless, joined_files, lost_sound, mp3, ogg_chains, sphere, streams
 from .blocks import (
     MOST_FRAMES,

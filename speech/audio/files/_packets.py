@@ -8,7 +8,7 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
-from ..guards import extras
+from ....core.guards import extras
 from . import _cut_frames, _lengths, lost_sound
 
 with extras.needed("speech"):

@@ -5,8 +5,8 @@ A frame count of `MOST_FRAMES` or more means that libsndfile does not know the l
 
 import pathlib
 
-from ..guards import extras
-from ..guards.paths import as_bytes
+from ....core.guards import extras
+from ....core.guards.paths import as_bytes
 from . import _lengths, containers, headerless, mp3
 from .blocks import MOST_FRAMES, AudioError
 

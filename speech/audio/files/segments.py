@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..guards import extras, user_warnings
+from ....core.guards import extras, user_warnings
 from . import lost_sound, reading
 from .blocks import MOST_FRAMES, AudioError, Joined, OpenRecording, Tap, Window
 from .containers import open_audio

@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import numpy as np
 
-from ..guards import extras, limits, paths, texts, user_warnings
+from ....core.guards import extras, limits, paths, texts, user_warnings
 from . import _packets, _timeline, headerless, lost_sound
 from .blocks import MOST_FRAMES, AudioError, Part, check_rate
 from .file_bytes import Spliced

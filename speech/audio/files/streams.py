@@ -9,7 +9,7 @@ import functools
 import pathlib
 from collections.abc import Sequence
 
-from ..guards import texts, user_warnings
+from ....core.guards import texts, user_warnings
 from . import language_tags
 
 _REMEMBERED_FILES = 1024  # bounds the memory; the rows of one file are usually neighbors

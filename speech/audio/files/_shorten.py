@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from ..guards import extras
+from ....core.guards import extras
 from . import sphere
 from .blocks import AudioError, Part
 

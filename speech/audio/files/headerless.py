@@ -6,8 +6,8 @@ Such a file is read only if its codec has one sample rate, as G.711 has 8 kHz. F
 
 import pathlib
 
-from ..guards import extras
-from ..guards.paths import as_bytes
+from ....core.guards import extras
+from ....core.guards.paths import as_bytes
 from . import file_bytes, joined_files, ogg_chains
 
 with extras.needed("speech"):

@@ -24,7 +24,7 @@ def read_header(path: str | os.PathLike[str]) -> dict[str, Value]:
         OSError: if the file cannot be read.
 
     Example:
-        >>> from gossamer.core.audio.sphere import read_header
+        >>> from gossamer.speech.audio.files.sphere import read_header
         >>> read_header("sw02001.sph")["sample_rate"]
         8000
     """

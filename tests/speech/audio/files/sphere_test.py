@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import containers, duration, sphere
 from gossamer.speech import audio
+from gossamer.speech.audio.files import containers, duration, sphere
 
 from .shorten import write_linear, write_mu_law
 

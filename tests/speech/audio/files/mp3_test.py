@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import duration
 from gossamer.speech import audio
+from gossamer.speech.audio.files import duration
 from gossamer.speech.corpora.corpus import PROMPTS
 
 from .media import needs_ffmpeg

@@ -12,7 +12,7 @@ from typing import cast
 
 import numpy as np
 
-from ..guards import extras
+from ....core.guards import extras
 
 with extras.needed("speech"):
     import av

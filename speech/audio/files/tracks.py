@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 
 import numpy as np
 
-from ..guards import limits, user_warnings
+from ....core.guards import limits, user_warnings
 from . import containers, headerless, mp3, ogg_chains, reading, streams
 from .blocks import AudioError
 

@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import duration, tracks
 from gossamer.core.guards import extras
 from gossamer.speech import audio
+from gossamer.speech.audio.files import duration, tracks
 
-from ... import logs
+from .... import logs
 from .media import encode, ffmpeg, needs_ffmpeg, write_joined_clips
 
 TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(8000) / 8000)
@@ -60,7 +60,7 @@ def test_without_pyav_the_error_names_the_command(tmp_path, monkeypatch, is_expo
     path = write_memo(tmp_path / "a.m4a")
     monkeypatch.setitem(sys.modules, "av", None)
     for name in "_ffmpeg", "_packets":
-        monkeypatch.delitem(sys.modules, f"gossamer.core.audio.{name}", raising=False)
+        monkeypatch.delitem(sys.modules, f"gossamer.speech.audio.files.{name}", raising=False)
     monkeypatch.setattr(extras, "is_export", lambda: is_export)
     assert len(tracks.stream_all(tmp_path / "tone.wav", 8000)) == 1
     kind = audio.AudioError if is_export else extras.MissingExtraError

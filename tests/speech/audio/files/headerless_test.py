@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import duration, headerless, tracks
 from gossamer.speech import audio
+from gossamer.speech.audio.files import duration, headerless, tracks
 from gossamer.speech.corpora import _older_folders, _rows
 
 from .media import encode

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..guards import extras, limits
+from ....core.guards import extras, limits
 
 with extras.needed("speech"):
     import soundfile

@@ -2,7 +2,7 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import reading as audio
+from gossamer.speech.audio.files import reading as audio
 
 
 def sine(seconds: float, sample_rate: int, hertz: float = 440.0) -> np.ndarray:

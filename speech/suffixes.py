@@ -1,4 +1,8 @@
-"""The suffixes by which recordings are told from the other files of a folder."""
+"""The suffixes by which recordings are told from the other files of a folder.
+
+They stand outside `audio`, whose import needs the extra ``speech``: ``gossamer quantize`` looks for
+recordings among the samples of any model.
+"""
 
 COMMON = (
     *(".3gp", ".aac", ".aif", ".aiff", ".amr", ".au", ".caf", ".flac", ".gsm", ".m4a", ".mka"),

@@ -11,7 +11,7 @@ import re
 import struct
 from typing import BinaryIO
 
-from ..guards import extras
+from ....core.guards import extras
 from . import sphere
 from .file_bytes import MAX_STRAY_BYTES, Spliced, measure_tag
 

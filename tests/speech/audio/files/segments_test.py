@@ -5,9 +5,9 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.core.audio import _packets, mp3, reading, segments
-from gossamer.core.audio.reading import AudioError
-from gossamer.core.audio.segments import Segment
+from gossamer.speech.audio.files import _packets, mp3, reading, segments
+from gossamer.speech.audio.files.reading import AudioError
+from gossamer.speech.audio.files.segments import Segment
 
 from .media import encode
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 
 import numpy as np
 
-from ..guards import extras, limits
+from ....core.guards import extras, limits
 from .blocks import BLOCK, MOST_FRAMES, OpenRecording, check_rate, read_blocks, resample
 from .blocks import AudioError as AudioError
 from .containers import FFMPEG, open_audio

@@ -9,7 +9,7 @@ import contextvars
 import pathlib
 from collections.abc import Iterator
 
-from ..guards import user_warnings
+from ....core.guards import user_warnings
 
 WITHIN_FRAME = "it ends within a frame"
 """Ends the report of a file that declares no length. Releases up to 0.12.0 overlooked that cut."""

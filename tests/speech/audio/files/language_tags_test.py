@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossamer.core.audio.language_tags import are_same
+from gossamer.speech.audio.files.language_tags import are_same
 
 
 @pytest.mark.parametrize(
