@@ -61,6 +61,15 @@ def study_spectra(
 ) -> tuple[Study, list[Line]]:
     """Fits a material to the lines of spectra; float64 must be on.
 
+    The fit considers the band gap, dielectric constant, screening length, mass and shift of the p
+    states, in this order, and varies each one that the lines still determine.  Without an electric
+    field, the mass and the dielectric constant cannot both be fitted.
+
+    The errors treat the other parameters as exact.  They start from the noise of the measurement,
+    and are widened if the lines scatter about the model or are blended.  If the lines do not
+    determine the binding energy, it is taken from `start`, and the error of the band gap includes
+    20% of it.
+
     If another naming of the lines is likely too, the material is fitted to it as well.  A note says
     so, and each error is widened to include the difference between both fits.
 
