@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
+from ..vision.image_files.image_rules import CURRENT_RULES, ImageRules
 from ._texts import Batch
 
 _ROWS = 4  # of a batch
@@ -39,7 +39,9 @@ class ImageReader:
 
     def prepare(self, image: Any) -> np.ndarray:
         """Makes [3, height, width] of a path, an image of Pillow, or uint8 [height, width, 3]."""
-        from ..core.files import images as decoder  # late, since Pillow takes time to import
+        from ..vision.image_files import (
+            images as decoder,  # late, since Pillow takes time to import
+        )
 
         # These models have learned from photographs, so a 16-bit file gives its upper byte.
         picture: Any = decoder.read(image, ImageRules(self.rules), pixel_bits=16)

@@ -6,8 +6,9 @@ from pathlib import Path
 import jax
 import numpy as np
 
-from ..core.files import folder_walk, images, text_file
+from ..core.files import folder_walk, text_file
 from ..speech import suffixes
+from ..vision.image_files import images
 from . import _array_samples, _batching, _text_samples
 from ._batching import Samples
 from ._images import ImageReader

@@ -24,7 +24,6 @@ import numpy as np
 from jax.core import Tracer
 
 from ..core.files import caching
-from ..core.files.image_rules import ImageRules
 from ..core.guards import limits
 from ..core.kernels.cpp import calls
 from ..core.onnx_graphs import storage
@@ -35,6 +34,7 @@ from ..core.quantization.files import packed_file, weight_file
 from ..core.quantization.fusion.inference import Inference
 from ..core.quantization.packed import loading, network
 from ..core.quantization.packed.network import PretrainedNetwork, for_inference
+from ..vision.image_files.image_rules import ImageRules
 from . import _answers
 from ._heads import Head
 from ._images import ImageReader

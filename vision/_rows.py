@@ -5,9 +5,9 @@ from typing import Any
 
 import numpy as np
 
-from ..core.files import images
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from .folders import Row
+from .image_files import images
+from .image_files.image_rules import CURRENT_RULES, ImageRules
 
 SPLITS = ("train", "test")  # of a folder
 

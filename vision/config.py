@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 import tyro
 
 from ..core import spellings
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
 from ..core.learners_config import CompressionConfig, LearnersConfig
+from .image_files.image_rules import CURRENT_RULES, ImageRules
 
 PolicyName = Literal["int4", "int4_max", "int8"]  # `policies`
 Schedule = Literal["steps", "cosine", "constant", "imagenet"]

@@ -26,9 +26,9 @@ from PIL import Image
 from scipy import sparse
 from scipy.sparse import csgraph
 
-from ..core.files import images
-from ..core.files.deep_pixels import WHITE
 from . import augmentation, shared_details
+from .image_files import images
+from .image_files.deep_pixels import WHITE
 
 Embed = Callable[[np.ndarray], np.ndarray]  # uint8 [images, size, size, 3] -> [images, channels]
 Classes = Mapping[str, Sequence[Path]]  # the files of each class

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import numpy as np
 from PIL import Image
 
-from ..core.files import jpeg_parts
-from ..core.files.jpeg_parts import Jpeg
 from . import augmentation
+from .image_files import jpeg_parts
+from .image_files.jpeg_parts import Jpeg
 
 try:
     import cykooz_resizer as simd  # pyright: ignore[reportMissingImports]

@@ -23,12 +23,12 @@ from typing import Literal
 
 import numpy as np
 
-from ..core.files import images
 from ..core.files.data_folder import default_data_dir
-from ..core.files.image_rules import CURRENT_RULES, ImageRules, keeps_depth
 from ..core.guards import user_warnings
 from . import folders, prepared_sets, records
 from .config import DataConfig
+from .image_files import images
+from .image_files.image_rules import CURRENT_RULES, ImageRules, keeps_depth
 from .scales import FASHION_SCALE, GRAY_SCALE, IMAGENET_SCALE, Scale
 
 BUNDLED = pathlib.Path(__file__).parent / "bundled" / "fashion.npz"

@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..core.files.folder_walk import count_by_suffix
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
-from ..core.files.images import SUFFIXES
 from ..core.guards import user_warnings
 from . import copies, early_folders, holdout
+from .image_files.image_rules import CURRENT_RULES, ImageRules
+from .image_files.images import SUFFIXES
 
 _HELD_OUT = ("test", "val", "valid", "validation")  # The first that exists is taken.
 # Either may name a class too, so these count only as a pair, but in any case.

@@ -6,10 +6,11 @@ from typing import Any
 
 import numpy as np
 
-from ..core.files import images, whole_file
+from ..core.files import whole_file
 from ..core.quantization.pretrained.post_training import quantize_pretrained
 from . import classifier, data, prediction, run_data
 from .classifier import Classifier
+from .image_files import images
 
 _MOST_IMAGES = 96  # as for the image models of the hub
 _ROWS = 4  # of a batch

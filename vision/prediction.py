@@ -10,10 +10,10 @@ import numpy as np
 from PIL import Image
 from scipy import special
 
-from ..core.files import images as decoder
 from ..core.guards import user_warnings
 from . import classifier, folders
 from .classifier import Classifier
+from .image_files import images as decoder
 
 
 class Prediction(NamedTuple):

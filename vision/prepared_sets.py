@@ -15,10 +15,11 @@ from typing import Any, NamedTuple
 import numpy as np
 from google.protobuf.message import DecodeError
 
-from ..core.files import data_folder, deep_pixels, images, tf_example, whole_file
-from ..core.files.image_rules import ImageRules
+from ..core.files import data_folder, tf_example, whole_file
 from ..core.files.tf_record import TFRecords
 from ..core.guards import extras
+from .image_files import deep_pixels, images
+from .image_files.image_rules import ImageRules
 
 _NAME = re.compile(r"(\w+(?:/\w[\w.+-]*)?)(?::([\d*]+\.[\d*]+\.[\d*]+))?")
 _FORMATS = "array_record", "tfrecord"

@@ -18,9 +18,7 @@ from typing import Any, Literal, NamedTuple
 import cattrs
 import numpy as np
 
-from ..core.files import data_folder, images, record_folder, whole_file
-from ..core.files.image_rules import CURRENT_RULES, ImageRules
-from ..core.files.jpeg_parts import Jpeg
+from ..core.files import data_folder, record_folder, whole_file
 from ..core.guards import paths, user_warnings
 from . import prepared_sets, scales
 from ._rows import SPLITS, class_names, generate
@@ -28,6 +26,9 @@ from ._rows import decode as decode
 from .cropping import Picture
 from .folders import Row
 from .folders import list_images as list_images
+from .image_files import images
+from .image_files.image_rules import CURRENT_RULES, ImageRules
+from .image_files.jpeg_parts import Jpeg
 from .prepared_sets import PreparedSet
 from .scales import Scale
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from ..core.files.deep_pixels import WHITE
 from . import augmentation
+from .image_files.deep_pixels import WHITE
 
 _CLIPPED_SHARE = 0.01  # of the pixels at either end, which may be hot, or mark missing data
 LINEAR_DEVIATIONS = 8  # from the mean; normally distributed pixels never get so far

@@ -7,7 +7,7 @@ whoever changes such a default, or adds a field whose default changes results, n
 
 from typing import Any
 
-from ..core.files.image_rules import ImageRules
+from .image_files.image_rules import ImageRules
 
 
 def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:

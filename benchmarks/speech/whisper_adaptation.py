@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Literal
 
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.core.quantization import model_cache
 from gossamer.core.runs import run_folder
 from gossamer.speech.config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
 from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.corpora.corpus import Utterances
+from gossamer.speech.hub import model_cache
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.jobs.fine_tuning import adapters, fine_tuning_report
 from gossamer.speech.recognizers.whisper.tokens import WhisperTokens

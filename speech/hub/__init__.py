@@ -1,1 +1,1 @@
-"""Third-party pretrained speech networks, as pure functions of their weights."""
+"""Third-party pretrained speech networks as pure functions, and the cache of their weights."""

@@ -13,7 +13,8 @@ from ...core.guards.texts import show
 from ...core.models import hub
 from ...core.models.model_files import ModelFiles
 from ...core.models.quantized_files import QuantizedFiles
-from ...core.quantization import PretrainedNetwork, model_cache
+from ...core.quantization import PretrainedNetwork
+from . import model_cache
 
 # What the first use needs on disk for each weight, in bytes; measured on Parakeet v3.
 _DOWNLOAD_BYTES = 4.2

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from ...core.files import whole_file
 from ...core.models.quantized_files import QuantizedFiles
-from ...core.quantization import model_cache
 from ...core.runs import data_paths, folder_lock, progress, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
 from ..config.stored_config import upgrade_config
+from ..hub import model_cache
 from ..recognizers.parakeet import quantized_weights
 from ..recognizers.parakeet.checkpoint import Checkpoint, open_checkpoint
 from ..recognizers.parakeet.text_tokens import TextTokens

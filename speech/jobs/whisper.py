@@ -9,13 +9,14 @@ from typing import Any
 
 import jax
 
-from ...core.quantization import model_cache, pack_model
+from ...core.quantization import pack_model
 from ...core.runs import data_digest, data_paths, folder_lock, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
 from ..config.stored_config import upgrade_config
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus
+from ..hub import model_cache
 from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, open_checkpoint
 from ..recognizers.whisper import quantized_weights
 from ..recognizers.whisper.tokens import WhisperTokens

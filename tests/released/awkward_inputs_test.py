@@ -10,9 +10,9 @@ import pytest
 import gossamer
 from gossamer import vision
 from gossamer.cli.main import main
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.speech.config import default_model
 from gossamer.vision import classifier, experiment
+from gossamer.vision.image_files.image_rules import ImageRules
 
 from . import awkward_inputs, write_archive
 

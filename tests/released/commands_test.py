@@ -11,9 +11,9 @@ import pytest
 
 from gossamer import language
 from gossamer.cli.main import main
-from gossamer.core.quantization import model_cache
 from gossamer.core.runs import metrics
 from gossamer.language.translation import translator
+from gossamer.speech.hub import model_cache
 from gossamer.speech.recognizers.parakeet import quantized_weights
 
 from . import write_archive

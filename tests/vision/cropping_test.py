@@ -7,8 +7,8 @@ import pytest
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
-from gossamer.core.files.jpeg_parts import Jpeg
 from gossamer.vision import cropping
+from gossamer.vision.image_files.jpeg_parts import Jpeg
 
 
 @pytest.fixture(params=["as installed", "Pillow"])

@@ -10,8 +10,8 @@ import pytest
 import tensorflow_datasets as tfds
 from PIL import Image
 
-from gossamer.core.files.image_rules import CURRENT_RULES
 from gossamer.vision import _rows, data, records
+from gossamer.vision.image_files.image_rules import CURRENT_RULES
 
 
 @pytest.fixture

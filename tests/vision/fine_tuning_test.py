@@ -16,11 +16,11 @@ from safetensors.numpy import save_file
 from gossamer import vision
 from gossamer.cli import train_vision
 from gossamer.cli.main import main
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization.files import packing
 from gossamer.core.runs import metrics
 from gossamer.vision import classifier, experiment, fine_tuning, framing, pretrained
+from gossamer.vision.image_files.image_rules import ImageRules
 from gossamer.vision.models import catalog, torch_weights
 
 from . import photos

@@ -2,8 +2,8 @@
 
 import pytest
 
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.vision import folders
+from gossamer.vision.image_files.image_rules import ImageRules
 
 
 def make(root, *names):

@@ -15,10 +15,10 @@ from tensorflow_datasets.core.utils import gcs_utils
 
 from gossamer import vision
 from gossamer.core.files import tf_example
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.core.files.tf_record import TFRecords
 from gossamer.vision.config import DataConfig
 from gossamer.vision.data import open_configured, open_data
+from gossamer.vision.image_files.image_rules import ImageRules
 
 pytestmark = pytest.mark.slow
 RGBA = np.random.default_rng(0).integers(0, 256, (4, 6, 4), np.uint8)

@@ -10,8 +10,8 @@ from PIL import Image
 from gossamer import vision
 from gossamer.cli import train_vision
 from gossamer.cli.main import main
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.vision import classifier, experiment, holdout
+from gossamer.vision.image_files.image_rules import ImageRules
 from gossamer.vision.scales import IMAGENET_SCALE
 
 from .. import logs

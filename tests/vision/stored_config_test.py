@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossamer.core.files.image_rules import ImageRules
 from gossamer.core.runs import run_folder
 from gossamer.vision.config import VisionConfig
+from gossamer.vision.image_files.image_rules import ImageRules
 from gossamer.vision.stored_config import upgrade_config
 
 

@@ -10,7 +10,6 @@ import jax
 import numpy as np
 from jax.tree_util import Partial
 
-from ....core.quantization import model_cache
 from ....core.runs import data_digest
 from ....core.training import host_memory, runner
 from ....core.training.step import Loss
@@ -20,6 +19,7 @@ from ...config.run import OptimizerConfig, SpeechConfig
 from ...config.whisper import WhisperRun
 from ...corpora import alternatives
 from ...corpora.corpus import Corpus
+from ...hub import model_cache
 from ...training import held_out, older_lengths, recipe, written_corpus
 from ...training.perturbation import TokenLogits
 from ...training.written_corpus import Written

@@ -5,8 +5,8 @@ from typing import Any
 
 from ....core.files import whole_file
 from ....core.models import quantized_files
-from ....core.quantization import PretrainedNetwork, model_cache
-from ...hub import quantized_checkpoints
+from ....core.quantization import PretrainedNetwork
+from ...hub import model_cache, quantized_checkpoints
 from . import cached
 from .checkpoint import Checkpoint
 

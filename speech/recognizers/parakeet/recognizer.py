@@ -24,11 +24,11 @@ import numpy as np
 
 from ....core.guards import user_warnings
 from ....core.guards.texts import show
-from ....core.quantization import model_cache
 from ...config import default_model
 from ...decoding import biasing
 from ...decoding.biasing import Bias
 from ...decoding.options import ParakeetOptions
+from ...hub import model_cache
 from ...pipeline.engine import MAX_ROW_SECONDS, Engine, Piece, Result
 from ...runtime.transcriber.networks import StepNetwork
 from ...runtime.transcriber.numpy_beam import BeamSearch

@@ -11,11 +11,11 @@ import numpy as np
 from ....core.files import whole_file
 from ....core.files.caching import cache_dir
 from ....core.models import quantized_files
-from ....core.quantization import PretrainedNetwork, model_cache
+from ....core.quantization import PretrainedNetwork
 from ....core.quantization.pretrained.version import find_folder
 from ...corpora import calibration_speech
 from ...features import whisper_mel
-from ...hub import quantized_checkpoints, whisper
+from ...hub import model_cache, quantized_checkpoints, whisper
 from ...hub.whisper_files import SETTINGS, Checkpoint
 from .tokens import WhisperTokens
 

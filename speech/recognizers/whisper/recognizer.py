@@ -27,12 +27,12 @@ import jax
 import numpy as np
 
 from ....core.kernels import blas
-from ....core.quantization import model_cache
 from ...audio import pauses
 from ...decoding import biasing
 from ...decoding.options import BiasOptions, WhisperOptions
 from ...features import whisper_mel
 from ...features.whisper_mel import RATE
+from ...hub import model_cache
 from ...hub.whisper import KeysValues
 from ...hub.whisper_constants import MAX_TOKENS
 from ...hub.whisper_files import open_checkpoint

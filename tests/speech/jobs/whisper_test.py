@@ -12,10 +12,9 @@ import pytest
 import gossamer
 from gossamer.cli import demo
 from gossamer.cli.main import main
-from gossamer.core.quantization import model_cache
 from gossamer.core.runs import metrics
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.hub import whisper
+from gossamer.speech.hub import model_cache, whisper
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.jobs.fine_tuning.window_batches import WindowBatches
 from gossamer.speech.recognizers.whisper import quantized_weights

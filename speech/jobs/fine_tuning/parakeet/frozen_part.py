@@ -20,11 +20,11 @@ import jax.numpy as jnp
 import numpy as np
 
 from .....core.files import cache_entries, cache_kinds, caching, whole_file
-from .....core.quantization import model_cache
 from ....audio.waveform_batches import pad_rows
 from ....config.run import AugmentationConfig
 from ....features.augmentation import sequence_noise, spec_augment
 from ....features.mel import STACK
+from ....hub import model_cache
 from ....recognizers.parakeet import cached, mel
 from ....recognizers.parakeet.checkpoint import Checkpoint, open_checkpoint
 from ....recognizers.parakeet.programs import FRAME_SAMPLES, ParakeetPrograms, find_window

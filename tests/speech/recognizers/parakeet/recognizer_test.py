@@ -14,8 +14,8 @@ from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.core.guards import resources
 from gossamer.core.models import hub_names
-from gossamer.core.quantization import model_cache
 from gossamer.core.quantization.qat import Stored
+from gossamer.speech.hub import model_cache
 from gossamer.speech.pipeline.engine import Piece
 from gossamer.speech.recognizers.parakeet import _calibration, cached, quantized_weights
 from gossamer.speech.recognizers.parakeet.checkpoint import open_checkpoint

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from gossamer.core.files import images
-from gossamer.core.files.image_rules import ImageRules
+from gossamer.vision.image_files import images
+from gossamer.vision.image_files.image_rules import ImageRules
 
 
 def make_ramp(bits):

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from gossamer.core.files import images
+from gossamer.vision.image_files import images
 
 RAMP = np.linspace(0, 65535, 1024).reshape(32, 32).astype("u2")
 

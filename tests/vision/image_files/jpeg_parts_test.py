@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from PIL import ExifTags, Image
 
-from gossamer.core.files.jpeg_parts import REDUCTIONS, Jpeg
+from gossamer.vision.image_files.jpeg_parts import REDUCTIONS, Jpeg
 
 
 def encode(mode="RGB", format="JPEG", **options):

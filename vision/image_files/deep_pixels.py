@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from PIL import Image, ImageFile, ImageOps, TiffImagePlugin
 
-from ..guards import user_warnings
+from ...core.guards import user_warnings
 
 STORED_BITS = 16
 WHITE = 2**STORED_BITS - 1

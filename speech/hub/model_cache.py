@@ -11,16 +11,16 @@ from typing import Any
 import jax
 import numpy as np
 
-from ..files import cache_entries, cache_kinds, caching, locks, whole_file
-from ..guards import user_warnings
-from ..guards.texts import show
-from ..kernels.cpp import calls
-from ..models.quantized_files import QuantizedFiles
-from ._tracing.stored import Stored
-from .files import weight_file
-from .formats._stepped import Stepped
-from .granularity import CHANNEL
-from .packed.network import PretrainedNetwork, deployed
+from ...core.files import cache_entries, cache_kinds, caching, locks, whole_file
+from ...core.guards import user_warnings
+from ...core.guards.texts import show
+from ...core.kernels.cpp import calls
+from ...core.models.quantized_files import QuantizedFiles
+from ...core.quantization._tracing.stored import Stored
+from ...core.quantization.files import weight_file
+from ...core.quantization.formats._stepped import Stepped
+from ...core.quantization.granularity import CHANNEL
+from ...core.quantization.packed.network import PretrainedNetwork, deployed
 
 Params = dict[str, Any]
 

@@ -1,0 +1,1 @@
+"""Decodes image files, for classifiers and for self-contained models; `images` is the entry."""
