@@ -25,7 +25,6 @@ Training step:
     followers           updates moving averages of the parameters without communication
     meshes              `make_mesh`, and detection of the inter-node axis
     mapping             maps functions over the inter-node axis
-    paths               identifies arrays by their pytree paths
 
 Optimizer analysis:
 
@@ -67,7 +66,6 @@ Diagnostics:
     dense_dtypes        finds the gradient dtypes of the dense baseline
     gathering           warns if `out_shardings` gather per-node state
     agreement           warns if processes pass different batches or initial parameters
-    jit_arguments       finds the concrete arguments of ``jax.jit``, and their shardings
     skips               `count_skipped`, and warnings about non-finite gradients
 """
 

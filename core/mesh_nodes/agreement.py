@@ -28,10 +28,11 @@ import numpy as np
 
 from .. import processes
 from ..guards import diagnostics, user_warnings
-from . import paths, state
-from .jit_arguments import find_given
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays, Path
+from ..replicas.jit_arguments import find_given
+from . import state
 from .mapping import Nodes
-from .paths import Arrays, Path
 
 # For so long a call waits for the other process to reach the step, so that both can warn. Its first
 # collective would wait anyway. This is less than the 30 seconds in which gloo must connect.

@@ -17,11 +17,10 @@ from typing import Any
 
 import jax
 
-from ..jax_tools import annotations, trees
+from ..jax_tools import annotations, paths, trees
+from ..jax_tools.paths import Arrays, Path
 from ..replicas.lean_steps import LeanState
-from . import paths
-from .paths import Arrays, Path
-from .state import PER_NODE, without_mark
+from ..replicas.node_mark import PER_NODE, without_mark
 
 
 def leave_out(state: Any, params: Any) -> Any:

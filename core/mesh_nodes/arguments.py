@@ -11,9 +11,8 @@ from typing import Any
 
 import jax
 
-from ..jax_tools import annotations
-from . import paths
-from .paths import Path
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Path
 
 
 class Call:

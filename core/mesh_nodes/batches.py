@@ -11,8 +11,9 @@ import jax
 from jax.extend.core import JaxprEqn, Literal
 
 from ..guards import user_warnings
-from ..jax_tools import jaxprs
-from . import paths, state
+from ..jax_tools import jaxprs, paths
+from ..jax_tools.paths import Arrays, Path
+from . import state
 from .mapping import Nodes
 from .partitioning.distributions import (
     REPLICATED,
@@ -21,7 +22,6 @@ from .partitioning.distributions import (
     shape_of,
     shard_evenly,
 )
-from .paths import Arrays, Path
 from .tracing import TracedStep
 
 

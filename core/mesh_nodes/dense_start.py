@@ -11,10 +11,9 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..jax_tools import annotations
-from . import paths
-from .paths import Path
-from .state import is_per_node
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Path
+from ..replicas.node_mark import is_per_node
 
 
 class _Place(NamedTuple):

@@ -11,8 +11,10 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ..jax_tools import annotations
-from . import followers, own_sums, own_weights, paths, reassignment, state, weight_trees
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Arrays, Path
+from ..replicas import node_mark
+from . import followers, own_sums, own_weights, reassignment, state, weight_trees
 from .local_batch.results import plan_local_step
 from .mapping import Nodes, keep_own
 from .partitioning import conversions
@@ -26,7 +28,6 @@ from .partitioning.distributions import (
 )
 from .partitioning.evaluation import evaluate
 from .partitioning.planning import StepPlan, plan_step
-from .paths import Arrays, Path
 from .tracing import TracedStep
 
 
@@ -57,7 +58,7 @@ def distribute(traced: TracedStep, given: Arguments, nodes: Nodes) -> dict[Path,
     """Returns how the nodes hold a step's arguments, apart from weights of their own."""
     # On automatic axes types name no sharding, so all other arguments count as replicated.
     inputs = {path: read_sharding(x.sharding, x.shape, nodes) for path, x in traced.inputs.items()}
-    inputs |= given.batch | dict.fromkeys(filter(state.is_per_node, inputs), VARYING)
+    inputs |= given.batch | dict.fromkeys(filter(node_mark.is_per_node, inputs), VARYING)
     return inputs | dict.fromkeys(given.accumulators, PARTIAL)
 
 
@@ -79,7 +80,7 @@ def divide(
     inputs |= {
         x.path: VARYING for each in models for x in each.weights if x.name not in each.shared
     }
-    stacked = {*filter(state.is_per_node, traced.outputs), *new_sums}
+    stacked = {*filter(node_mark.is_per_node, traced.outputs), *new_sums}
     staying = stacked | {
         x.path for each in models for x in each.new_weights if x.name not in each.shared
     }

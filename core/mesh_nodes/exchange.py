@@ -17,12 +17,13 @@ import optax
 
 from ..gradient_compression.matrices import Evidence
 from ..gradient_compression.matrix_uses import Use
-from ..jax_tools import annotations, trees
+from ..jax_tools import annotations, paths, trees
+from ..jax_tools.paths import Arrays, Path
 from ..replicas import frozen, in_place, non_finite, reductions, shards, surroundings
-from . import paths, step_shardings
+from ..replicas.node_mark import is_per_node, without_mark
+from . import step_shardings
 from .mapping import Nodes, on_each_node
-from .paths import Arrays, Path
-from .state import Placement, Stacked, State, find_placements, is_per_node, went_apart, without_mark
+from .state import Placement, Stacked, State, find_placements, went_apart
 from .survey import Survey
 
 SCOPE = "across_nodes"  # in the names of the optimizer's operations in a compiled step

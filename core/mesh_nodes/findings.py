@@ -10,8 +10,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from jax.extend.core import JaxprEqn
 
 from ..guards import user_warnings
+from ..jax_tools import paths
 from ..wire import notes, volume
-from . import dense_dtypes, paths, state
+from . import dense_dtypes, state
 from .division import DividedStep, is_summed
 from .local_batch import deviations
 from .partitioning import messages

@@ -17,13 +17,13 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, Literal
 
-from ..jax_tools import jaxprs
-from . import partial_evaluation, paths, state
+from ..jax_tools import jaxprs, paths
+from ..jax_tools.paths import Arrays, Path
+from . import partial_evaluation, state
 from .local_batch import alignment
 from .mapping import Nodes
 from .partitioning.distributions import shape_of
 from .partitioning.update_call import find_calls, update_p
-from .paths import Arrays, Path
 from .tracing import TracedStep
 from .weight_trees import Model
 

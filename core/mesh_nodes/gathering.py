@@ -11,11 +11,10 @@ from typing import Any
 import jax
 
 from ..guards import diagnostics, user_warnings
-from ..jax_tools import annotations
+from ..jax_tools import annotations, paths
 from ..replicas import chain_order
-from . import paths
+from ..replicas.node_mark import is_per_node
 from .mapping import Nodes
-from .state import is_per_node
 
 
 def warn_if_gathered(result: Any, nodes: Nodes) -> None:

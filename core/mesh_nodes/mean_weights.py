@@ -6,12 +6,13 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..jax_tools import trees
-from . import node_means, paths, reassignment, skips
-from .jit_arguments import find_shardings
+from ..jax_tools import paths, trees
+from ..jax_tools.paths import Arrays, Path
+from ..replicas.jit_arguments import find_shardings
+from ..replicas.node_mark import is_per_node
+from . import node_means, reassignment, skips
 from .node_means import Layout
-from .paths import Arrays, Path
-from .state import FINGERPRINT, Stacked, find_roots, is_per_node
+from .state import FINGERPRINT, Stacked, find_roots
 from .weight_trees import Weight, find_weights
 
 

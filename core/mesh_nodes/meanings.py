@@ -14,12 +14,12 @@ from typing import NamedTuple
 import jax
 
 from ..guards import user_warnings
+from ..jax_tools.paths import Arrays, Path
 from . import batches, division, findings, tracing
 from .arguments import Call
 from .division import DividedStep
 from .mapping import Nodes
 from .partitioning.update_call import find_calls
-from .paths import Arrays, Path
 
 _TRACED_FOR_A_PART = (
     "gossamer: this error occurred while tracing the step on one node's shard of the batch. Take "

@@ -21,18 +21,11 @@ import jax
 
 from .. import processes
 from ..gradient_compression import stored_states
-from . import paths, reassignment
-from .paths import Arrays, Path
-from .state import (
-    FINGERPRINT,
-    OFFSETS,
-    PER_NODE,
-    SKIPS,
-    find_roots,
-    is_in_state,
-    is_per_node,
-    plain_name,
-)
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays, Path
+from ..replicas.node_mark import PER_NODE, is_per_node
+from . import reassignment
+from .state import FINGERPRINT, OFFSETS, SKIPS, find_roots, is_in_state, plain_name
 from .stored_arrays import Shapes, Shardings, StoredArrays
 from .weight_trees import Weight, find_weights
 

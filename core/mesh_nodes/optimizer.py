@@ -19,16 +19,17 @@ import optax
 from ..gossip.local_sgd import OuterState
 from ..gradient_compression.matrix_uses import Use
 from ..guards import user_warnings
-from ..jax_tools import annotations, trees
+from ..jax_tools import annotations, paths, trees
 from ..replicas import chain_order, frozen, surroundings
 from ..replicas.lean_steps import LeanState
+from ..replicas.node_mark import is_per_node
 from ..wire import notes
-from . import anchors, paths, reassignment, sharing, skips, stray_arrays
+from . import anchors, reassignment, sharing, skips, stray_arrays
 from .exchange import Exchange
 from .mapping import MAPPED, Nodes
 from .meshes import DEFAULT_AXIS, warn_of_split_machines
 from .partitioning.update_call import UpdateCall, update_p
-from .state import State, actual_spec, find_placements, is_per_node, stack
+from .state import State, actual_spec, find_placements, stack
 from .survey import Survey, shapes_of, survey, trace_update
 
 _ALONE = "gossamer.alone"  # an axis of one learner

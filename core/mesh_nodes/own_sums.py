@@ -10,11 +10,13 @@ from collections.abc import Collection
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from . import paths, state
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays, Path
+from ..replicas import node_mark
+from . import state
 from .dependence import NO_LABELS, Labels, propagate
 from .mapping import Nodes
 from .partitioning.update_call import update_p
-from .paths import Arrays, Path
 from .tracing import TracedStep
 
 
@@ -27,7 +29,7 @@ def find_arguments(arrays: Arrays, names: Collection[str], nodes: Nodes) -> list
             f"arguments, got the unknown names {sorted(unknown)}."
         )
     # The optimizer may have chosen another slow axis than the default one, which its state shows.
-    number = next((len(arrays[x]) for x in arrays if state.is_per_node(x)), nodes.number)
+    number = next((len(arrays[x]) for x in arrays if node_mark.is_per_node(x)), nodes.number)
     for path in found:
         array = arrays[path]
         if array.shape[:1] != (number,) or not jnp.issubdtype(array.dtype, jnp.inexact):

@@ -23,14 +23,14 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..jax_tools import trees
+from ..jax_tools import paths, trees
+from ..jax_tools.paths import Arrays, Path
 from ..replicas import in_place
+from ..replicas.node_mark import is_per_node
 from ..wire import notes, volume
-from . import paths
 from .mapping import keep_own
 from .partitioning.conversions import mean_of_nodes
-from .paths import Arrays, Path
-from .state import STEPS, is_per_node
+from .state import STEPS
 from .weight_trees import Model
 
 USUAL_MEAN_EVERY = 100  # steps; such means add a hundredth of dense training's bytes

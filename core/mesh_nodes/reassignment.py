@@ -20,11 +20,11 @@ from collections.abc import Callable
 import jax
 import jax.numpy as jnp
 
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays, Path
 from ..replicas import in_place
 from ..wire import notes
-from . import paths
 from .partitioning.conversions import mean_of_nodes
-from .paths import Arrays, Path
 from .state import FINGERPRINT
 from .weight_trees import Weight
 

@@ -12,15 +12,15 @@ import numpy as np
 from jax.extend.core import jaxpr_as_fun
 
 from ..guards.texts import one_line
-from ..jax_tools import annotations
+from ..jax_tools import annotations, paths
 from ..replicas import separate_devices
+from ..replicas.node_mark import is_per_node
 from ..wire import hlo, notes, volume
-from . import paths
 from .exchange import SCOPE
 from .local_batch.results import OWN_EXAMPLES
 from .mapping import Nodes
 from .meshes import number_machines
-from .state import find_roots, is_per_node
+from .state import find_roots
 
 _SHOWN = 8  # lines of each list in a printed report
 # The shares of dense training's bytes from which a report explains those of the optimizer, and

@@ -27,12 +27,14 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays, Path
 from ..replicas import shards
+from ..replicas.node_mark import is_per_node
 from ..runs import buckets, checkpoint_folder, host_values, manifest
 from ..runs import checkpoint as fit_checkpoint
-from . import older_states, paths, replica_axes, shared_state, state_parts
-from .paths import Arrays, Path
-from .state import OFFSETS, is_in_state, is_per_node, plain_name
+from . import older_states, replica_axes, shared_state, state_parts
+from .state import OFFSETS, is_in_state, plain_name
 from .stored_arrays import Shapes, StoredArrays, is_random_key, open_checkpoint, stored_shape
 
 NO_ARRAYS = "no_arrays"  # the only key in the tree of a state without any; orbax needs a leaf

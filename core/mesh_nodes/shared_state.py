@@ -13,8 +13,8 @@ step count.
 from collections.abc import Collection
 from typing import Any
 
-from . import paths
-from .paths import Path
+from ..jax_tools import paths
+from ..jax_tools.paths import Path
 from .state import OFFSETS, OPTIMIZER
 from .stored_arrays import as_nested_dicts, leaves_by_path
 

@@ -13,11 +13,12 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from ..jax_tools import paths
+from ..jax_tools.paths import Path
 from ..replicas import frozen
-from . import influence, masks, partial_evaluation, paths
+from . import influence, masks, partial_evaluation
 from .mapping import Nodes
 from .ownership import Ownership, find_ownership
-from .paths import Path
 
 _OF_OUTER_STEPS = {"anchor", "inertia", "residual", "outer"}  # fields of their states
 # Fields in which `delay_by_one` and `straight_through` keep a node's own weights for later use.

@@ -19,10 +19,9 @@ from jax.extend.core import Primitive
 from jax.interpreters import mlir
 
 from ..guards.texts import one_line
-from ..jax_tools import annotations, jaxprs
-from . import paths
+from ..jax_tools import annotations, jaxprs, paths
+from ..jax_tools.paths import Arrays, Path
 from .mapping import Nodes
-from .paths import Arrays, Path
 from .state import SKIPS, stack
 
 _TOTAL, _IN_A_ROW, _CULPRIT = range(3)

@@ -3,10 +3,7 @@
 The state contains the state of the wrapped optimizer. Arrays that are identical on all nodes, such
 as shared moments and step counts, keep their shape. Arrays that differ between nodes, such as
 error-feedback residuals, get a leading axis that is sharded across the nodes, and are nested under
-the dictionary key `PER_NODE`.
-
-Other modules recognize per-node arrays by this key. A marker type would not work, because only keys
-survive ``nnx.state``, ``nn.unbox`` and a checkpoint round trip.
+the dictionary key `node_mark.PER_NODE`.
 
 Terms:
 
@@ -31,10 +28,10 @@ from jax.core import Tracer
 
 from .. import learners
 from ..jax_tools import annotations
+from ..jax_tools.paths import Path, as_path
+from ..replicas.node_mark import PER_NODE, without_mark
 from .mapping import Nodes
-from .paths import Path, as_path
 
-PER_NODE = "per_node"
 OPTIMIZER, STEPS, OFFSETS = "node_optimizer", "node_steps", "node_offsets"  # fields of `State`
 SKIPS, FINGERPRINT = "node_skips", "node_fingerprint"
 
@@ -122,16 +119,6 @@ class State(NamedTuple):
         if name.startswith("_"):
             raise AttributeError(name)
         return _unmark(getattr(self.node_optimizer, name))
-
-
-def is_per_node(path: Path) -> bool:
-    """Returns whether an array of the state has a leading axis of nodes."""
-    return PER_NODE in path
-
-
-def without_mark(path: Path) -> Path:
-    """Cuts a path at the `PER_NODE` key, giving its path in the wrapped optimizer's state."""
-    return path[: path.index(PER_NODE)] if is_per_node(path) else path
 
 
 def plain_name(path: Path) -> Path:

@@ -25,11 +25,10 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
-from ..jax_tools import annotations
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Path
 from ..runs import host_values
 from ..runs.orbax_access import can_store
-from . import paths
-from .paths import Path
 from .stored_arrays import is_random_key
 
 PlainNodes = dict[Path, Any]  # the tree structure of each subtree of plain data in a template

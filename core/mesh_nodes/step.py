@@ -11,6 +11,9 @@ from typing import Any
 
 import jax
 
+from ..jax_tools import paths
+from ..jax_tools.paths import Arrays
+from ..replicas import node_mark
 from ..wire import notes
 from . import (
     agreement,
@@ -20,7 +23,6 @@ from . import (
     gathering,
     meanings,
     own_sums,
-    paths,
     skips,
     state,
     step_shardings,
@@ -31,7 +33,6 @@ from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
 from .own_weights import USUAL_MEAN_EVERY
 from .partitioning.update_call import UpdateCall, find_calls
-from .paths import Arrays
 
 
 def per_node(
@@ -191,7 +192,7 @@ def _agree_on_nodes(
 ) -> Nodes:
     """Returns the nodes of the step's optimizers, which need not be described a second time."""
     if not updates:  # An evaluation may still get the optimizer's state, with a row for each node.
-        number = next((len(x) for path, x in arrays.items() if state.is_per_node(path)), 0)
+        number = next((len(x) for path, x in arrays.items() if node_mark.is_per_node(path)), 0)
         fits_mesh = number > 0 and number % given.num_positions == 0
         return Nodes(given.mesh, given.axis_name, number) if fits_mesh else given
     slow_axis = updates[0].nodes.axis_name if axis_name == DEFAULT_AXIS else axis_name
@@ -208,7 +209,7 @@ def _agree_on_nodes(
 
 def _check_own_state(arrays: Arrays, nodes: Nodes) -> None:
     for path, array in arrays.items():
-        if state.is_per_node(path) and len(array) != nodes.number:
+        if node_mark.is_per_node(path) and len(array) != nodes.number:
             raise ValueError(
                 f"the optimizer state must match the mesh of {nodes.number} nodes, got "
                 f"{len(array)} per-node entries at {paths.show(path)}. To resume on a different "

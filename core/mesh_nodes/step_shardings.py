@@ -14,11 +14,10 @@ from typing import Any, NamedTuple
 
 import jax
 
-from ..jax_tools import annotations
-from . import paths
-from .jit_arguments import find_shardings
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Arrays, Path
+from ..replicas.jit_arguments import find_shardings
 from .mapping import Nodes
-from .paths import Arrays, Path
 from .state import is_in_state
 
 

@@ -16,9 +16,9 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
+from ..jax_tools.paths import Path, as_path
 from ..runs.checkpoint_folder import is_in_bucket, locate
 from ..runs.orbax_access import for_orbax
-from .paths import Path, as_path
 
 Shapes = dict[Path, tuple[int, ...]]
 Shardings = Mapping[Path, jax.sharding.Sharding | None]  # None stands for the host

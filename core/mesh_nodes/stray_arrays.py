@@ -13,9 +13,8 @@ import jax
 from jax.core import Tracer
 
 from .. import processes
-from ..jax_tools import annotations
-from . import paths
-from .state import is_per_node
+from ..jax_tools import annotations, paths
+from ..replicas.node_mark import is_per_node
 
 
 def find(state: Any, params: Any, mesh: jax.sharding.Mesh) -> set[int]:

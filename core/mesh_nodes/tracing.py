@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 import jax
 
-from ..jax_tools import annotations
-from . import paths, weight_uses
+from ..jax_tools import annotations, paths
+from ..jax_tools.paths import Path
+from ..replicas.node_mark import is_per_node
+from . import weight_uses
 from .arguments import Call
 from .mapping import MAPPED, Nodes
 from .partitioning.distributions import Distribution, Kind
-from .paths import Path
-from .state import is_per_node
 
 _RESULT, _CHANGED = "result", "changed"  # first keys of what a step returns, and changes in place
 

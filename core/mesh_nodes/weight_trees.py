@@ -11,13 +11,14 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
-from . import paths
+from ..jax_tools import paths
+from ..jax_tools.paths import Path
+from ..replicas.node_mark import without_mark
 from .dependence import NO_LABELS, Labels, propagate
 from .partial_evaluation import LAYERS
 from .partitioning.distributions import shape_of, size_of
 from .partitioning.update_call import UpdateCall, update_p
-from .paths import Path
-from .state import OFFSETS, STEPS, find_roots, is_in_state, without_mark
+from .state import OFFSETS, STEPS, find_roots, is_in_state
 from .tracing import TracedStep
 
 # Labels beside the paths of arguments. An array has gone through the optimizer; after that through

@@ -14,10 +14,10 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
 from ..gradient_compression import matrix_uses
-from ..jax_tools import jaxprs
-from . import paths, state
+from ..jax_tools import jaxprs, paths
+from ..jax_tools.paths import Path
+from . import state
 from .partitioning.update_call import UpdateCall, find_calls, update_p
-from .paths import Path
 
 
 def attach(jaxpr: Any, inputs: Sequence[Path], batch: Collection[Path]) -> Any:

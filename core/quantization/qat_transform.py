@@ -31,9 +31,9 @@ import optax
 
 from ..guards import user_warnings
 from ..jax_tools import accelerators, trees, varying
-from ..mesh_nodes.paths import as_path
-from ..mesh_nodes.state import is_per_node
+from ..jax_tools.paths import as_path
 from ..replicas import branches, chain_order, in_place, outer_loop, stacks
+from ..replicas.node_mark import is_per_node
 from ..wire import notes
 from ._tracing.lora import merge as merge_adapters
 from ._tracing.recipes import abridge

@@ -8,6 +8,7 @@ Communication:
     shards, pieces  one array divided among a replica's devices, or among steps
     in_place        large arrays without a second copy
     branches        the types of means inside conditional wrappers
+    node_mark       the key of the state's arrays that differ between nodes
 
 Several replicas on one device:
 
@@ -34,4 +35,5 @@ Checks of the caller:
     idle_axes       a mesh axis over which nothing is exchanged
     unmapped        per-replica arrays that a map declares as replicated
     savings         a configuration that sends as much as dense training
+    jit_arguments   the concrete arguments of ``jax.jit``, and their shardings
 """

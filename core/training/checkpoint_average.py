@@ -19,7 +19,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import learners, processes
-from ..mesh_nodes import paths
+from ..jax_tools import paths
 from ..mesh_nodes.mean_weights import mean_model
 from ..mesh_nodes.state import find_roots
 from ..runs import checkpoint

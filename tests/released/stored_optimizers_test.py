@@ -7,7 +7,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.mesh_nodes.state import PER_NODE
+from gossamer.core.replicas.node_mark import PER_NODE
 from gossamer.core.runs import checkpoint
 
 from . import stored_optimizers

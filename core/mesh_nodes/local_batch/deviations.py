@@ -11,6 +11,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal
 
+from ...jax_tools.paths import Path
 from .. import influence
 from ..mapping import Nodes
 from ..partial_evaluation import LAYERS
@@ -19,7 +20,6 @@ from ..partitioning.distributions import Distribution, size_of
 from ..partitioning.planning import plan_step
 from ..partitioning.plans import FlatJaxpr, Site
 from ..partitioning.update_call import update_p
-from ..paths import Path
 from ..tracing import TracedStep
 from .growth import Growth, Source
 

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn, Literal, Var, jaxprs_in_params
 
-from .. import paths
+from ...jax_tools import paths
+from ...jax_tools.paths import Path
 from ..mapping import Nodes
 from ..partitioning import conversions
 from ..partitioning.control_flow import Context
@@ -31,7 +32,6 @@ from ..partitioning.distributions import (
 from ..partitioning.planning import StepPlan, plan_step
 from ..partitioning.plans import FlatJaxpr, Instruction, Plan, Site, Value
 from ..partitioning.update_call import update_p
-from ..paths import Path
 from ..state import is_in_state
 from ..tracing import TracedStep
 from . import alignment, deviations, growth, mixing

@@ -13,8 +13,8 @@ from jax.extend.core import Primitive, jaxprs_in_params
 from jax.interpreters import ad, batching
 
 from ...gradient_compression.matrix_uses import Use
+from ...jax_tools.paths import Arrays, Path
 from ..mapping import Nodes
-from ..paths import Arrays, Path
 
 
 @dataclasses.dataclass(frozen=True, eq=False)

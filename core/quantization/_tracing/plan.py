@@ -38,7 +38,7 @@ import jax.numpy as jnp
 from jax.interpreters import ad
 
 from ...guards import user_warnings
-from ...mesh_nodes import jit_arguments
+from ...replicas import jit_arguments
 from ...replicas.chain_order import callers
 from ..audit import site_of
 from ..formats._stepped import Stepped

@@ -15,7 +15,7 @@ import numpy as np
 from jax.experimental.xla_metadata import set_xla_metadata
 
 from ...jax_tools.trees import named_leaves
-from ...mesh_nodes import jit_arguments
+from ...replicas import jit_arguments
 from .._tracing.arguments import is_array
 from .._tracing.constants import is_at_hand
 from .._tracing.plan import Plan, is_differentiating

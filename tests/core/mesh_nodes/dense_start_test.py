@@ -8,7 +8,7 @@ import pytest
 
 import gossamer
 from gossamer.core.gossip import gossip
-from gossamer.core.mesh_nodes import paths
+from gossamer.core.jax_tools import paths
 
 from . import programs
 from .programs import make_mesh

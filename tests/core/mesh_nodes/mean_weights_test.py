@@ -7,7 +7,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.mesh_nodes import paths
+from gossamer.core.jax_tools import paths
 from gossamer.core.mesh_nodes.state import OFFSETS
 from gossamer.core.wire import notes
 

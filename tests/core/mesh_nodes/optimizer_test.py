@@ -11,7 +11,8 @@ import pytest
 from flax import nnx, serialization
 
 import gossamer
-from gossamer.core.mesh_nodes import paths, state
+from gossamer.core.jax_tools import paths
+from gossamer.core.replicas import node_mark
 from gossamer.core.wire import hlo, volume
 
 from . import programs
@@ -25,7 +26,7 @@ WEIGHTS = np.zeros((64, 64), np.float32)
 def test_a_device_holds_only_its_shard_of_its_nodes_residual(kind):
     program = programs.with_nnx(gossamer.sparse_adamw(1e-2), make_mesh(2, 2, 2, kind=kind))
     for current in (lambda: program.state), (lambda: program.train(range(1))[0]):
-        own = [x for path, x in paths.arrays(current()[1]).items() if state.is_per_node(path)]
+        own = [x for path, x in paths.arrays(current()[1]).items() if node_mark.is_per_node(path)]
         *residuals, skips = (x.addressable_shards[0].data.shape for x in own)
         assert (residuals, skips) == ([(1, 128, 128)] * 3, (1, 3))
 
@@ -45,7 +46,7 @@ def test_flax_finds_the_nodes_in_the_annotations():
         model = nnx.Linear(64, 64, kernel_metadata=metadata, rngs=nnx.Rngs(0))
         arrays = nnx.state(nnx.Optimizer(model, optimizer, wrt=nnx.Param))
     specs = paths.flatten(nnx.get_partition_spec(arrays))
-    assert [x for path, x in specs.items() if state.is_per_node(path)] == [
+    assert [x for path, x in specs.items() if node_mark.is_per_node(path)] == [
         jax.P("learner", None, "fsdp"),
         jax.P("learner", None),  # the counts of skipped gradients
     ]

@@ -18,7 +18,7 @@ from flax import nnx
 import gossamer
 from gossamer.core.gossip import bias_correction, gossip, hierarchical, push_sum, topology
 from gossamer.core.gradient_compression.compressed_gossip import compressed_mix, few_bits
-from gossamer.core.mesh_nodes import paths
+from gossamer.core.jax_tools import paths
 
 from . import programs, regression
 from .regression import Training, draw_rows

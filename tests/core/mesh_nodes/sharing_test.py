@@ -10,7 +10,8 @@ import pytest
 
 import gossamer
 from gossamer.core.gossip import gossip
-from gossamer.core.mesh_nodes import paths, state
+from gossamer.core.jax_tools import paths
+from gossamer.core.replicas import node_mark
 
 from .small_steps import BATCHES, SGD, START, Training, loss, update
 
@@ -53,7 +54,7 @@ def test_a_frozen_array_is_shared(method, mask):
     params, opt_state, _ = training.run()[-1]
     np.testing.assert_array_equal(params["base"], START["base"])
     assert np.any(params["kernel"])
-    assert not [x for x in paths.flatten(opt_state) if "base" in x and state.is_per_node(x)]
+    assert not [x for x in paths.flatten(opt_state) if "base" in x and node_mark.is_per_node(x)]
 
 
 @pytest.mark.release

@@ -13,7 +13,8 @@ import pytest
 from flax import nnx
 
 import gossamer
-from gossamer.core.mesh_nodes import paths, state
+from gossamer.core.jax_tools import paths
+from gossamer.core.replicas import node_mark
 
 from . import named_arrays
 from .programs import make_mesh
@@ -32,7 +33,9 @@ def own_variables(metadata, mesh):
         warnings.filterwarnings("ignore", "'sharding(_names)?' is deprecated")  # for any optimizer
         optimizer = nnx.eval_shape(lambda: nnx.Optimizer(model, transform, wrt=nnx.Param))
     variables = nnx.to_flat_state(nnx.state(optimizer))
-    return [x.get_metadata() for path, x in variables if {state.PER_NODE, "kernel"} <= set(path)]
+    return [
+        x.get_metadata() for path, x in variables if {node_mark.PER_NODE, "kernel"} <= set(path)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -84,7 +87,7 @@ def test_a_pickled_state_of_nnx_resumes_bit_for_bit():
     step = nnx.jit(gossamer.per_node(step, mesh, batch="rows", mean_every=None))
     first, second = begin(), begin()
     for path, array in paths.arrays(nnx.state(first[1])).items():
-        assert not state.is_per_node(path) or array.sharding.spec[0] == "learner"
+        assert not node_mark.is_per_node(path) or array.sharding.spec[0] == "learner"
     step(*first, batch)
     stored = pickle.dumps(jax.tree.map(np.asarray, nnx.state(first)))
     nnx.update(second, pickle.loads(stored))

@@ -8,7 +8,7 @@ import numpy as np
 import optax
 
 import gossamer
-from gossamer.core.mesh_nodes import paths
+from gossamer.core.jax_tools import paths
 
 from ..programs import make_mesh
 from . import losses, metrics

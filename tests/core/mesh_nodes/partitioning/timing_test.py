@@ -9,7 +9,7 @@ import pytest
 
 import gossamer
 from gossamer import testing
-from gossamer.core.mesh_nodes import paths
+from gossamer.core.jax_tools import paths
 from gossamer.core.wire import volume
 
 from ..programs import make_mesh

@@ -19,8 +19,8 @@ import numpy as np
 from jax.core import Tracer
 
 from ..guards import diagnostics
-from ..replicas import chain_order
-from .paths import Path
+from ..jax_tools.paths import Path
+from . import chain_order
 
 _JIT, _TRACING = "jax._src.pjit", "jax._src.interpreters.partial_eval"  # modules of JAX
 # Other functions of JAX that trace a body, each with the variable that holds its flat arguments.

@@ -14,7 +14,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from ..jax_tools import annotations
+from . import annotations
 
 Path = tuple[str, ...]
 Arrays = dict[Path, jax.Array]

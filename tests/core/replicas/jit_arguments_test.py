@@ -5,7 +5,7 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.mesh_nodes.jit_arguments import find_given
+from gossamer.core.replicas.jit_arguments import find_given
 
 FIRST, SECOND = np.float32([1, 2]), np.float32([3, 4])
 
