@@ -17,7 +17,7 @@ The engines agree on gradients too.  Under ``jax.shard_map`` with its default ty
 gradient with respect to parameters that all devices share is silently their *sum*; here each
 learner differentiates its own loss, under every engine, whatever the function closes over.
 
-`processes.put` is ``jax.device_put`` for devices that may belong to several processes.
+`global_arrays.put` is ``jax.device_put`` for devices that may belong to several processes.
 `annotations.as_axes` turns an axis name into a tuple of names, and `annotations.restrict` keeps
 only the given mesh axes in a partition spec.
 """
@@ -34,9 +34,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from . import processes
 from .guards import user_warnings
-from .jax_tools import annotations
+from .jax_tools import annotations, global_arrays
 from .programs import split_step
 from .programs.cluster_programs import keep_programs
 from .replicas import device_layout, separate_devices
@@ -205,7 +204,7 @@ def place(
         # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf)[1:], other_axes)
         spec = jax.P(replica_axes, *inside) if any(inside) else sharding.spec
-        return processes.put(leaf, sharding.update(spec=spec))
+        return global_arrays.put(leaf, sharding.update(spec=spec))
 
     return jax.tree.map(put, tree)
 
@@ -337,10 +336,10 @@ def _replicate_on_mesh(tree: Any, mesh: jax.sharding.Mesh, axis_name: AxisName) 
         _check_is_array(leaf)
         if _is_key(leaf):
             keys = replicate(leaf, num_learners)
-            return processes.put(keys, jax.NamedSharding(mesh, jax.P(axis_name)))
+            return global_arrays.put(keys, jax.NamedSharding(mesh, jax.P(axis_name)))
         # How the array is sharded within one replica.
         inside = annotations.restrict(_spec_of(leaf), _list_other_axes(mesh, axis_name))
-        on_mesh = processes.put(jnp.asarray(leaf), jax.NamedSharding(mesh, inside))
+        on_mesh = global_arrays.put(jnp.asarray(leaf), jax.NamedSharding(mesh, inside))
         return copy_to_learners(on_mesh, num_learners, mesh, axis_name, inside)
 
     return jax.tree.map(copy, tree)
@@ -423,7 +422,7 @@ def copy_to_learners(
     if mesh.explicit_axes and not isinstance(array, Tracer) and not _is_multi_device(array):
         # Outside `jax.set_mesh`, the jitted `_broadcast` runs on its input's devices, so the input
         # must be on the mesh already.
-        array = processes.put(array, jax.NamedSharding(mesh, inside))
+        array = global_arrays.put(array, jax.NamedSharding(mesh, inside))
     return _broadcast(array, num_learners, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
 
 
@@ -543,7 +542,7 @@ class _MovingArguments:
     def _move(self, leaf: Any) -> Any:
         if isinstance(leaf, Tracer):
             return jax.device_put(leaf, self._placement)
-        return processes.put(leaf, self._placement) if isinstance(leaf, jax.Array) else leaf
+        return global_arrays.put(leaf, self._placement) if isinstance(leaf, jax.Array) else leaf
 
 
 def _call_and_check_mutations(function: Callable[..., Any], arguments: Sequence[Any]) -> Any:

@@ -30,6 +30,7 @@ from ..core.onnx_graphs import storage
 from ..core.onnx_graphs.function import GraphFunction
 from ..core.onnx_graphs.positions import limit_length
 from ..core.programs import compiled
+from ..core.programs.weights import Weights
 from ..core.quantization.files import packed_file, weight_file
 from ..core.quantization.fusion.inference import Inference
 from ..core.quantization.packed import loading, network
@@ -235,9 +236,9 @@ class StandaloneModel(PretrainedNetwork):
         return jax.jit(network.deployed(self._graph_function.run_with_checks))
 
     @functools.cached_property
-    def _weights(self) -> compiled.Weights:
+    def _weights(self) -> Weights:
         """The parameters as `_programs` passes them; small ones become compile-time constants."""
-        return compiled.Weights(self.params, embeds_small=True)
+        return Weights(self.params, embeds_small=True)
 
     @functools.cached_property
     def _programs(self) -> compiled.ProgramCache:

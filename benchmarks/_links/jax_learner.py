@@ -12,6 +12,7 @@ import optax
 
 from ...core import learners, processes
 from ...core.gradient_compression.error_feedback import ErrorFeedbackState
+from ...core.jax_tools import global_arrays
 from ...core.training import distribute, host_memory, loop
 from . import jax_model, task
 from .job import Job, Run
@@ -53,11 +54,11 @@ class Learners:
         """Takes a step; returns the loss of this process's first learner."""
         del number
         self._state, metrics = jax.block_until_ready(self._step(self._state, self._place(batch)))
-        return float(np.ravel(processes.local(metrics["loss"]))[0])
+        return float(np.ravel(global_arrays.local(metrics["loss"]))[0])
 
     def save(self) -> Any:
         """The state of this process's learner, for `restore`."""
-        return jax.tree.map(processes.local, self._state._replace(key=None))
+        return jax.tree.map(global_arrays.local, self._state._replace(key=None))
 
     def restore(self, saved: Any) -> None:
         """Goes on from a state; all processes must call it."""
@@ -67,7 +68,7 @@ class Learners:
 
     def weights(self) -> dict[str, Any]:
         """Those of this process's learner."""
-        return jax.tree.map(lambda x: processes.local(x)[0], self._state.params)
+        return jax.tree.map(lambda x: global_arrays.local(x)[0], self._state.params)
 
     def logits(self) -> Callable[[task.Batch], Any]:
         """The predictions of the mean of the learners."""

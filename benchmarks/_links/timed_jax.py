@@ -13,6 +13,7 @@ from jax.flatten_util import ravel_pytree
 import gossamer
 
 from ...core import processes
+from ...core.jax_tools import global_arrays
 from . import timed_run, transformer, worker
 from .timed_run import NUM_HOSTS, Job, Record
 
@@ -63,7 +64,7 @@ def train(job: Job, host: int) -> list[Record]:
     mesh = gossamer.make_mesh((NUM_HOSTS,), ("data",))
     weights, batches = job.read_inputs(host)
     tx, step = {"diloco": build_diloco, "dense": build_dense}[job.method](mesh, job.steps)
-    params = jax.tree.map(lambda x: processes.put(x, jax.NamedSharding(mesh, jax.P())), weights)
+    params = jax.tree.map(lambda x: global_arrays.put(x, jax.NamedSharding(mesh, jax.P())), weights)
     state, records = tx.init(params), []
     by_host = jax.NamedSharding(mesh, jax.P("data"))
     for steps_done, rows in enumerate(batches, start=1):

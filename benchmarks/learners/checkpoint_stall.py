@@ -23,6 +23,7 @@ import orbax.checkpoint as ocp
 
 import gossamer
 from gossamer.core import processes, training
+from gossamer.core.jax_tools import global_arrays
 
 NUM_ARRAYS, SHAPE = 60, (2048, 2048)  # 1.007 GB of float32
 TURNS = 9
@@ -58,7 +59,7 @@ def compare(folder: Path) -> None:
     mesh = gossamer.make_mesh((jax.process_count(),), ("data",))
     sharding, random = jax.NamedSharding(mesh, jax.P("data")), np.random.default_rng(0)
     state = [
-        processes.put(random.standard_normal(SHAPE, np.float32), sharding)
+        global_arrays.put(random.standard_normal(SHAPE, np.float32), sharding)
         for _ in range(NUM_ARRAYS)
     ]
     methods = {"Checkpointer": time_checkpointer, "orbax": time_orbax}

@@ -20,7 +20,7 @@ from gossamer.benchmarks.analysis import roofline
 from gossamer.benchmarks.analysis.stacked_step import count_bytes
 from gossamer.benchmarks.devices.compile_ahead import NODE
 from gossamer.benchmarks.learners.step_costs import NVLINK_BYTES_PER_SECOND
-from gossamer.core.wire import hlo, notes, volume
+from gossamer.core.wire import hlo, notes, ring, volume
 
 
 @dataclasses.dataclass(frozen=True)
@@ -55,7 +55,7 @@ def count_costs(text: str) -> Costs:
 def read_baseline(traced: Any) -> str:
     """Returns the bytes of dense training that `measure_traffic` reports, if the step has any."""
     sizes = [x.num_bytes for x in notes.read(traced.jaxpr.jaxpr) if isinstance(x, notes.Gradients)]
-    num_bytes = volume.all_reduce_bytes(sum(sizes), maxtext_trainer.NUM_NODES)
+    num_bytes = ring.all_reduce_bytes(sum(sizes), maxtext_trainer.NUM_NODES)
     return f"{num_bytes / 1e9:.2f}" if sizes else ""
 
 

@@ -42,7 +42,7 @@ from ..replicas.non_finite import leave_out_bad as leave_out_bad  # released und
 from ..replicas.reductions import divided_mean, rounded
 from ..replicas.surroundings import have_devices
 from ..replicas.unmapped import check_own
-from ..wire.volume import all_reduce_bytes
+from ..wire.ring import all_reduce_bytes
 from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
 

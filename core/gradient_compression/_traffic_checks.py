@@ -14,7 +14,7 @@ import optax
 from ..jax_tools import trees
 from ..replicas import savings
 from ..wire import notes
-from ..wire.volume import all_reduce_bytes
+from ..wire.ring import all_reduce_bytes
 from ._ratios import compressed, uncompressed
 from .compressor import Compressor
 

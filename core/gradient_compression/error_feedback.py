@@ -47,7 +47,7 @@ from ..replicas import (
     unmapped,
 )
 from ..wire import notes
-from ..wire.volume import all_reduce_bytes
+from ..wire.ring import all_reduce_bytes
 from . import _sharded_arrays, _stored_residuals, _traffic_checks
 from ._ratios import SMALL as SMALL
 from ._ratios import Mask, Rate, compressed, interleave, resolve_rates, uncompressed

@@ -31,9 +31,9 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from .. import processes
+from ..jax_tools import global_arrays
 from ..replicas import shards
-from ..wire.volume import all_reduce_bytes
+from ..wire.ring import all_reduce_bytes
 from . import four_bits, orthonormal
 from .error_feedback import SMALL, Compressor, Reduced
 
@@ -150,7 +150,7 @@ def _draw_bases(seed: int, sides: tuple[int, int], rank: int, dtype: Any) -> Fac
     parts = np.split(np.asarray(drawn)[:size].reshape(-1, rank), [sides[0]])
     bases = [np.linalg.qr(part)[0] for part in parts]
     if drawn.committed:  # to the mesh of `jax.set_mesh`
-        return Factors(*(processes.put(x, drawn.sharding) for x in bases))
+        return Factors(*(global_arrays.put(x, drawn.sharding) for x in bases))
     return Factors(*jax.device_put(bases))
 
 

@@ -11,7 +11,7 @@ from jax.extend.core import JaxprEqn
 
 from ..guards import user_warnings
 from ..jax_tools import paths
-from ..wire import notes, volume
+from ..wire import notes, ring
 from . import dense_dtypes, state
 from .division import DividedStep, is_summed
 from .local_batch import deviations
@@ -62,7 +62,7 @@ def report(step: DividedStep, updates: Mapping[UpdateCall, int], summed: Collect
     notes.note(*sent)
     sent += _list_averaged(step).values()
     # By the gradients' own dtypes, so that a step gets the same warnings on all platforms.
-    dense_bytes = volume.all_reduce_bytes(_count_dense_gradients(step, {}), num_nodes)
+    dense_bytes = ring.all_reduce_bytes(_count_dense_gradients(step, {}), num_nodes)
     _warn_if_much(sent, dense_bytes, "" if step.is_local else _OWN_EXAMPLES)
 
 
@@ -85,7 +85,7 @@ def _list_averaged(step: DividedStep) -> dict[paths.Path, notes.Miss]:
     for path, held in step.joined.items():
         array = step.traced.outputs[path]
         if array.size > 1 and held in (PARTIAL, VARYING):
-            sent = volume.all_reduce_bytes(array.size * array.dtype.itemsize, step.nodes.number)
+            sent = ring.all_reduce_bytes(array.size * array.dtype.itemsize, step.nodes.number)
             misses[path] = notes.Miss(paths.show(path), sent, messages.AVERAGED)
     return misses
 

@@ -15,7 +15,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..replicas import separate_devices, shared_devices
+from ..replicas import local_axes, separate_devices, shared_devices
 from ..wire import notes
 from .meshes import DEFAULT_AXIS, find_slow_axis
 
@@ -124,7 +124,7 @@ def on_each_node(
     """
     if nodes.share_devices and nodes.mesh.size == 1:  # Nothing leaves the device.
         return _map_rows(
-            shared_devices.simulate_learners, function, nodes, takes_stacked, gives_stacked
+            local_axes.simulate_learners, function, nodes, takes_stacked, gives_stacked
         )
     function = on_each_local_node(function, nodes, takes_stacked, gives_stacked)
     return _on_each_position(function, nodes, takes_stacked, gives_stacked)

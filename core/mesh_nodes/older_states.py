@@ -19,9 +19,8 @@ from typing import Any, NamedTuple
 
 import jax
 
-from .. import processes
 from ..gradient_compression import stored_states
-from ..jax_tools import paths
+from ..jax_tools import global_arrays, paths
 from ..jax_tools.paths import Arrays, Path
 from ..replicas.node_mark import PER_NODE, is_per_node
 from . import reassignment
@@ -101,7 +100,7 @@ def _convert_optimizers(stored: StoredArrays, template: Shapes) -> StoredArrays:
             for path in group:
                 array = converted[path].compute(*map(on_host.get, sources[path]))
                 sharding = shardings[path]
-                arrays[path] = array if sharding is None else processes.put(array, sharding)
+                arrays[path] = array if sharding is None else global_arrays.put(array, sharding)
         return arrays
 
     return StoredArrays(shapes, read)

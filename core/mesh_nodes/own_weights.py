@@ -27,7 +27,7 @@ from ..jax_tools import paths, trees
 from ..jax_tools.paths import Arrays, Path
 from ..replicas import in_place
 from ..replicas.node_mark import is_per_node
-from ..wire import notes, volume
+from ..wire import notes, ring
 from .mapping import keep_own
 from .partitioning.conversions import mean_of_nodes
 from .state import STEPS
@@ -168,7 +168,7 @@ def _note_projections(offsets: Arrays, period: int) -> None:
         "steps"
     )
     for name, stacked in offsets.items():
-        num_bytes = volume.all_reduce_bytes(trees.count_bytes(stacked) / len(stacked), len(stacked))
+        num_bytes = ring.all_reduce_bytes(trees.count_bytes(stacked) / len(stacked), len(stacked))
         notes.note(notes.Miss(paths.show(name), num_bytes / period, reason))
 
 

@@ -15,7 +15,7 @@ from ..guards.texts import one_line
 from ..jax_tools import annotations, paths
 from ..replicas import separate_devices
 from ..replicas.node_mark import is_per_node
-from ..wire import hlo, notes, volume
+from ..wire import hlo, notes, ring, volume
 from .exchange import SCOPE
 from .local_batch.results import OWN_EXAMPLES
 from .mapping import Nodes
@@ -164,7 +164,7 @@ def measure_traffic(
     in_every_step = volume.list_messages(program, node_of, with_periodic=False)
 
     gradient_bytes = _count_gradients(noted)
-    dense_bytes = volume.all_reduce_bytes(gradient_bytes, num_nodes)
+    dense_bytes = ring.all_reduce_bytes(gradient_bytes, num_nodes)
     gathered = list(_find_gathered(lowered.out_info, compiled.output_shardings, num_nodes))
     misses = [note for note in noted if isinstance(note, notes.Miss)] + gathered
     if nodes is not None and any(isinstance(note, notes.SlowAxis) for note in noted):
@@ -175,7 +175,7 @@ def measure_traffic(
     num_machines, machine_bytes, dense_machine_bytes = int(machine_of.max()) + 1, None, None
     if 1 < num_machines < num_nodes:
         machine_bytes = volume.total_bytes(volume.list_messages(program, machine_of))
-        dense_machine_bytes = volume.all_reduce_bytes(gradient_bytes, num_machines) or None
+        dense_machine_bytes = ring.all_reduce_bytes(gradient_bytes, num_machines) or None
     return Traffic(
         num_bytes=volume.total_bytes(messages),
         num_messages=sum(message.times for message in messages),

@@ -25,7 +25,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
-from ..jax_tools import annotations, paths
+from ..jax_tools import annotations, global_arrays, paths
 from ..jax_tools.paths import Path
 from ..runs import host_values
 from ..runs.orbax_access import can_store
@@ -197,7 +197,7 @@ def _fit_array(value: Any, like: Any, path: Path) -> Any:
     # An uncommitted array must stay so, or it could not be combined with sharded ones.
     if like.sharding is None or not getattr(like, "committed", True):
         return array
-    return processes.put(array, like.sharding)
+    return global_arrays.put(array, like.sharding)
 
 
 def _is_plain(node: Any) -> bool:

@@ -15,7 +15,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import processes
+from ..jax_tools import global_arrays
 from ..jax_tools.paths import Path, as_path
 from ..runs.checkpoint_folder import is_in_bucket, locate
 from ..runs.orbax_access import for_orbax
@@ -46,7 +46,7 @@ def open_checkpoint(checkpoint: Any) -> StoredArrays:
 
     def read(shardings: Shardings) -> dict[Path, Any]:
         return {
-            path: leaves[path] if sharding is None else processes.put(leaves[path], sharding)
+            path: leaves[path] if sharding is None else global_arrays.put(leaves[path], sharding)
             for path, sharding in shardings.items()
         }
 

@@ -12,8 +12,7 @@ from typing import Any
 import jax
 from jax.core import Tracer
 
-from .. import processes
-from ..jax_tools import annotations, paths
+from ..jax_tools import annotations, global_arrays, paths
 from ..replicas.node_mark import is_per_node
 
 
@@ -45,7 +44,7 @@ def replicate(state: Any, positions: Collection[int], mesh: jax.sharding.Mesh) -
     arrays, structure = jax.tree.flatten(state)
     for position in positions:
         if _is_concrete(arrays[position]):
-            arrays[position] = processes.put(arrays[position], everywhere)
+            arrays[position] = global_arrays.put(arrays[position], everywhere)
         elif arrays[position].ndim and not mesh.explicit_axes:  # which keep an array's type anyway
             arrays[position] = jax.lax.with_sharding_constraint(arrays[position], everywhere)
     return structure.unflatten(arrays)

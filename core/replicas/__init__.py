@@ -13,6 +13,7 @@ Communication:
 Several replicas on one device:
 
     device_layout     which replicas each device holds
+    local_axes        the `vmap` axes over a device's replicas
     shared_devices    collectives within and between such devices
     separate_devices  the same step on a device for each replica, to count its traffic
 

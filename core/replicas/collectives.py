@@ -14,14 +14,14 @@ Simulated replicas, devices of one process, GPUs and TPUs get the collectives of
 `keep_received` also stops the compiler from repeating an all-gather.
 
 A replica is one data-parallel worker. Simulated replicas are those of ``jax.vmap``.
-`shared_devices` runs several replicas on each device, along its `LOCAL_AXIS`.
+`shared_devices` runs several replicas on each device, along `local_axes.LOCAL_AXIS`.
 """
 
 import jax
 import jax.numpy as jnp
 
 from ..jax_tools import accelerators, annotations
-from . import shared_devices, surroundings
+from . import local_axes, surroundings
 
 # About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
 # waiting for as much to arrive, is worth a round trip there, and takes 4 ms at 1 Gbit/s.
@@ -103,7 +103,7 @@ def _may_replace_collectives(axis_name: str) -> bool:
     result, but not that ours does. Replicas that share a device send least by ``psum``, which first
     adds up their arrays.
     """
-    if not use_gloo(axis_name) or shared_devices.are_shared():
+    if not use_gloo(axis_name) or local_axes.are_shared():
         return False
     # The replica's index has a type that varies over the axis exactly if types are checked.
     return axis_name not in jax.typeof(jax.lax.axis_index(axis_name)).manual_axis_type.varying
@@ -136,7 +136,7 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     All replicas have the same step, so their maximum equals it. With a batched step, ``jax.vmap``
     would compute every step-dependent branch for every replica.
     """
-    local_axes = shared_devices.list_local_axes()
+    local_axes = local_axes.list_local_axes()
     # A ``jax.vmap`` of the user's may bind the axis too.
     local_axes += tuple(
         axis

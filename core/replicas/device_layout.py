@@ -17,7 +17,7 @@ from typing import Any
 
 import jax
 
-from . import shared_devices
+from . import local_axes, shared_devices
 
 Sizes = Mapping[str, int]  # the number of replicas or devices along each axis, in order
 _ONE_AXIS_AT_A_TIME = (
@@ -50,7 +50,7 @@ def map_on_device(
     local_shape: tuple[int, ...] = ()  # the replicas of a device, along each axis that has several
     for axis, size in reversed(list(sizes.items())):
         if axis not in mesh_shape:
-            function = shared_devices.simulate_learners(function, size, axis)
+            function = local_axes.simulate_learners(function, size, axis)
             local_shape = (size, *local_shape)
         elif mesh_shape[axis] < size:
             function = shared_devices.map_learners(function, size, axis)

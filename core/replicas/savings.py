@@ -15,7 +15,7 @@ import jax
 from ..guards import user_warnings
 from ..jax_tools import trees
 from ..wire import notes
-from ..wire.volume import all_reduce_bytes
+from ..wire.ring import all_reduce_bytes
 from . import surroundings
 
 # Below this, bytes cost less than two round trips do (see `collectives`), and merit no warning.

@@ -14,7 +14,6 @@ translation rules (`_RULES`), `axis` is the mesh axis over the devices, and `opt
 parameters of the jaxpr equation that is replaced.
 """
 
-import contextvars
 import dataclasses
 import functools
 from collections.abc import Callable, Sequence
@@ -27,8 +26,8 @@ from jax.extend import linear_util
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ..jax_tools import jaxprs
+from .local_axes import LOCAL_AXIS
 
-LOCAL_AXIS = "gossamer.on_one_device"
 # Collectives are translated inside these primitives. Others may have rules in Python that run the
 # untranslated code again, as `custom_vmap` does.
 _TRANSPARENT = (jaxprs.CALLS - {jaxprs.CUSTOM_VMAP}) | {
@@ -38,36 +37,6 @@ _TRANSPARENT = (jaxprs.CALLS - {jaxprs.CUSTOM_VMAP}) | {
     "custom_linear_solve",
 }
 _REDUCTIONS = ("psum", "pmax", "pmin")
-_SIMULATED_AXES = contextvars.ContextVar[tuple[str, ...]]("simulated_axes", default=())
-
-
-def are_shared() -> bool:
-    """Whether the replica being traced shares its device with other replicas."""
-    try:
-        jax.lax.axis_size(LOCAL_AXIS)
-    except NameError:  # JAX's error for an axis that nothing maps
-        return False
-    return True
-
-
-def list_local_axes() -> tuple[str, ...]:
-    """Lists the ``jax.vmap`` axes over the replicas on the device of the one being traced."""
-    return _SIMULATED_AXES.get() + (LOCAL_AXIS,) * are_shared()
-
-
-def simulate_learners(
-    function: Callable[..., Any], num_learners: int, axis_name: str
-) -> Callable[..., Any]:
-    """Maps a per-replica function over an axis whose replicas are all on one device."""
-
-    def run_replica(*arguments: Any) -> Any:
-        token = _SIMULATED_AXES.set((*_SIMULATED_AXES.get(), axis_name))
-        try:
-            return function(*arguments)
-        finally:
-            _SIMULATED_AXES.reset(token)
-
-    return jax.vmap(run_replica, axis_name=axis_name, axis_size=num_learners)
 
 
 def map_learners(

@@ -29,6 +29,7 @@ from jax.experimental import multihost_utils
 from .. import learners, processes
 from ..gradient_compression import error_feedback, stored_states
 from ..guards.texts import show
+from ..jax_tools import global_arrays
 from . import divergence, host_values, manifest, orbax_errors
 from .checkpoint_folder import ORBAX_MARKS, Layout, Location, Owner
 from .checkpoint_store import Store
@@ -468,7 +469,9 @@ def _prng_impl_name(leaf: Any) -> str | None:
 
 
 def _to_host(leaf: Any) -> np.ndarray:
-    return processes.gather(leaf if _prng_impl_name(leaf) is None else jax.random.key_data(leaf))
+    return global_arrays.gather(
+        leaf if _prng_impl_name(leaf) is None else jax.random.key_data(leaf)
+    )
 
 
 def to_device(value: np.ndarray, like: Any, key_kind: str | None = None) -> jax.Array:
@@ -477,7 +480,7 @@ def to_device(value: np.ndarray, like: Any, key_kind: str | None = None) -> jax.
     if key_kind is not None:
         array = jax.random.wrap_key_data(array, impl=key_kind)
     # Uncommitted arrays must stay so, or they could not be combined with sharded ones.
-    return processes.put(array, like.sharding) if getattr(like, "committed", False) else array
+    return global_arrays.put(array, like.sharding) if getattr(like, "committed", False) else array
 
 
 def _checksum(array: np.ndarray) -> int:

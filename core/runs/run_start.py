@@ -13,7 +13,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import processes
+from ..jax_tools import global_arrays
 
 Start = dict[str, list[float]]
 
@@ -53,7 +53,7 @@ def _sample(tree: Any) -> list[float]:
     for leaf in jax.tree.leaves(tree):
         if jnp.issubdtype(jnp.result_type(leaf), jax.dtypes.prng_key):
             leaf = jax.random.key_data(leaf)
-        values = np.asarray(processes.local(leaf))
+        values = np.asarray(global_arrays.local(leaf))
         # Objects, bytes, strings and complex numbers have no mean as a float.
         if values.size and values.dtype.kind not in "OSUc":
             values = values.astype(np.float64)

@@ -18,8 +18,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import learners, processes
-from ..jax_tools import paths
+from .. import learners
+from ..jax_tools import global_arrays, paths
 from ..mesh_nodes.mean_weights import mean_model
 from ..mesh_nodes.state import find_roots
 from ..runs import checkpoint
@@ -78,7 +78,7 @@ def average_checkpoints[State](
             if jnp.issubdtype(leaf.dtype, jnp.inexact):
                 # In float64, an array that never changes, such as a mask, keeps its exact values.
                 wide = np.complex128 if jnp.iscomplexobj(leaf) else np.float64
-                sums[position] = sums.get(position, 0) + processes.gather(leaf).astype(wide)
+                sums[position] = sums.get(position, 0) + global_arrays.gather(leaf).astype(wide)
 
     leaves, structure = jax.tree.flatten(state)
     for position, total in sums.items():

@@ -32,6 +32,7 @@ from .. import processes
 from ..files.locks import InUseError
 from ..guards import interruption, user_warnings
 from ..guards.texts import show
+from ..jax_tools import global_arrays
 from ..runs import checkpoint, folder_lock, metrics, progress, run_start, shared_folder
 from ..runs.failed_saves import FailedSaves
 from ..runs.watchdog import Watchdog
@@ -528,7 +529,7 @@ def _seek_batches(batches: Any, memory: _Memory, folder: Path) -> None:
 
 def _describe_batch(batch: Any) -> run_start.Start:
     """The fingerprint of a whole batch, which is the same on any number of processes."""
-    return run_start.describe(batches=processes.gather_missing(batch))
+    return run_start.describe(batches=global_arrays.gather_missing(batch))
 
 
 def _watch(memory, steps, max_skipped, schedule, folder) -> None:

@@ -24,10 +24,10 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .. import learners, processes
+from .. import learners
 from ..gossip import gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
-from ..jax_tools import trees, varying
+from ..jax_tools import global_arrays, trees, varying
 from ..programs.split_step import SplitStep
 from ..replicas import collectives, surroundings
 from .diagnostics import Diagnostics, measure_if
@@ -365,7 +365,7 @@ def staged(
     def step(state, batch):
         nonlocal has_switched
         # Reading the counter waits for the device, so it is not read again after the switch.
-        has_switched = has_switched or int(np.max(processes.local(state.step))) >= num_first
+        has_switched = has_switched or int(np.max(global_arrays.local(state.step))) >= num_first
         return (then if has_switched else first)(state, batch)
 
     return step

@@ -110,11 +110,6 @@ def total_bytes(messages: list[Message]) -> float:
     return sum(message.sent * message.times for message in messages)
 
 
-def all_reduce_bytes(num_bytes: float, num_learners: int) -> float:
-    """Counts what a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
-    return 2.0 * (num_learners - 1) / num_learners * num_bytes
-
-
 def is_collective(instruction: hlo.Instruction) -> bool:
     """Returns whether an instruction is a collective, or starts an asynchronous one."""
     return instruction.kind.removesuffix("-start") in KINDS

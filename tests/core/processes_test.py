@@ -16,6 +16,7 @@ from jax._src import distributed
 
 from gossamer.core import processes
 from gossamer.core.files import locks
+from gossamer.core.jax_tools import global_arrays
 from gossamer.core.runs import checkpoint, metrics
 
 SCRIPT = str(pathlib.Path(__file__).with_name("killed_run.py"))
@@ -117,7 +118,7 @@ def test_one_process_is_first_and_waits_for_nobody():
     assert not processes.are_several()
     processes.wait("nobody")
     assert processes.largest(3) == 3
-    np.testing.assert_array_equal(processes.gather(np.arange(3)), np.arange(3))
+    np.testing.assert_array_equal(global_arrays.gather(np.arange(3)), np.arange(3))
     processes.check_learners(5, "vmap")
 
 

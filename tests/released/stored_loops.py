@@ -18,6 +18,7 @@ import optax
 
 import gossamer
 from gossamer.core import processes, training
+from gossamer.core.jax_tools import global_arrays
 
 BATCH = np.random.default_rng(0).normal(size=(8, 32)).astype(np.float32)
 SAVED_STEPS = {"full": 3, "shared_only": 4}  # in the middle of a round, and at its end
@@ -36,7 +37,7 @@ def start(num_nodes):
 
     jitted = jax.jit(gossamer.per_node(train_step, mesh, batch="batch"))
     everywhere = jax.NamedSharding(mesh, jax.P())
-    batch = processes.put(BATCH, jax.NamedSharding(mesh, jax.P("data")))
+    batch = global_arrays.put(BATCH, jax.NamedSharding(mesh, jax.P("data")))
 
     def step(state):
         weights, opt_state = jitted(state["weights"], state["opt_state"], batch)
@@ -45,9 +46,9 @@ def start(num_nodes):
             state | advanced | {"weights": weights, "opt_state": opt_state}
         )
 
-    weights = processes.put(np.zeros((32, 32), np.float32), everywhere)
+    weights = global_arrays.put(np.zeros((32, 32), np.float32), everywhere)
     state = {"weights": weights, "opt_state": optimizer.init(weights)}
-    state |= {"key": processes.put(jax.random.key(num_nodes), everywhere)}
+    state |= {"key": global_arrays.put(jax.random.key(num_nodes), everywhere)}
     return step, state | {"position": 0, "loss": 0.5, "counts": np.zeros(3, np.int64)}
 
 

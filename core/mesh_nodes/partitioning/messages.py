@@ -11,7 +11,7 @@ from typing import Any
 import jax
 
 from ...jax_tools import jaxprs
-from ...wire import notes, volume
+from ...wire import notes, ring
 from ..mapping import Nodes
 from .distributions import PARTIAL, REPLICATED, Kind, read_sharding, shape_of
 from .plans import Plan, Route
@@ -57,4 +57,4 @@ def _describe(
             if old.kind == Kind.SHARDED:  # At the least, a node's part is dealt to all anew.
                 yield notes.Miss(name, num_bytes * (num_nodes - 1) / num_nodes**2, GATHERED)
             else:
-                yield notes.Miss(name, volume.all_reduce_bytes(num_bytes, num_nodes), AVERAGED)
+                yield notes.Miss(name, ring.all_reduce_bytes(num_bytes, num_nodes), AVERAGED)

@@ -21,7 +21,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ... import processes
+from ...jax_tools import global_arrays
 from ...jax_tools.trees import join, named_leaves
 from .._tracing.stored import Stored, attach_clips, input_clips, is_stored
 from .._tracing.traced import Clips, as_stored, is_weight
@@ -61,7 +61,7 @@ def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[s
     thresholds that are saved.
     """
     params = jax.tree.map(as_stored, params, is_leaf=is_weight)
-    params, clips = processes.gather_missing((params, clips))
+    params, clips = global_arrays.gather_missing((params, clips))
     leaves, saved_clips = _collect_clips(dict(named_leaves(params, is_stored)), clips)
     # The tree structure lets `read` rebuild plain containers without a template.
     notes = notes | {"tree": _encode_structure(params)}

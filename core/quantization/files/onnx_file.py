@@ -24,9 +24,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ... import processes
 from ...files import whole_file
 from ...guards import extras
+from ...jax_tools import global_arrays
 from ...kernels.matmul.layout import GROUP
 from ...kernels.matmul.smoothing import split
 from ...onnx_graphs.function import read_checked
@@ -57,7 +57,7 @@ def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = 
         )
     onnx, graph = extras.import_module("onnx", "pretrained"), read_checked(source)
     _check_params(params, graph, source)
-    params = processes.gather_missing(params)
+    params = global_arrays.gather_missing(params)
     # Training also changes the parameters that stay in float.
     floats = {
         name: np.asarray(x, graph.arrays[name].dtype)

@@ -20,8 +20,8 @@ from typing import Any
 import jax.numpy as jnp
 import numpy as np
 
-from ... import processes
 from ...files import whole_file
+from ...jax_tools import global_arrays
 from ...jax_tools.trees import named_leaves, nest
 from ...kernels import integers
 from ..policy import is_quantized
@@ -34,7 +34,7 @@ from .packed_file import read_format as read_format
 
 def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
     """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
-    tensors, table = pack_tree(processes.gather_missing(params))
+    tensors, table = pack_tree(global_arrays.gather_missing(params))
     header = header | {"codes": json.dumps(table)}
     whole_file.write_bytes(path, packed_file.serialize(tensors, header))
 

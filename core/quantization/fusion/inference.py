@@ -12,7 +12,7 @@ from typing import Any
 
 import jax
 
-from ...programs.compiled import Weights
+from ...programs.weights import Weights
 from .._tracing.eager import is_transformed
 from .._tracing.stored import Stored
 from .program import fuse

@@ -14,7 +14,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import Literal
 
-from ... import processes
+from ...jax_tools import global_arrays
 from ...jax_tools.jaxprs import open_jaxpr, walk
 
 _ADDRESS = re.compile(r"0x[0-9a-f]+")
@@ -23,7 +23,7 @@ _ADDRESS = re.compile(r"0x[0-9a-f]+")
 def of_array(array: Any) -> str:
     """Digests an array. If it is sharded across processes, all of them must call this."""
     is_key = jnp.issubdtype(jax.typeof(array).dtype, jax.dtypes.prng_key)
-    numbers = processes.gather(jax.random.key_data(array) if is_key else array)
+    numbers = global_arrays.gather(jax.random.key_data(array) if is_key else array)
     digest = hashlib.sha256(f"{numbers.dtype} {numbers.shape}".encode())
     if numbers.nbytes:  # The tangents of integers have a dtype without bytes.
         digest.update(np.ascontiguousarray(numbers).reshape(-1).view(np.uint8).data)

@@ -23,6 +23,7 @@ from jax.experimental import multihost_utils
 
 from ... import processes
 from ...files import locks
+from ...jax_tools import global_arrays
 from .._tracing.candidates import Batch
 from .._tracing.editions import CURRENT_EDITION
 from .._tracing.stored import Stored
@@ -110,7 +111,7 @@ class RoundedBlocks:
             path, weights = self._unwritten.popitem()
             specs = [*map(_describe_spec, jax.tree.leaves(weights))]
             notes = {"mesh": self._mesh and _describe_mesh(self._mesh), "specs": specs}
-            weights = jax.tree.map(processes.gather, weights)
+            weights = jax.tree.map(global_arrays.gather, weights)
             if processes.is_first() or not self._is_collective:
                 leaves = {str(place): stored for place, stored in enumerate(weights)}
                 weight_file.write(path, weight_file.Contents(leaves, {}, notes))
@@ -184,7 +185,7 @@ def _shard(weights: list[Stored], mesh: Any, specs: Sequence[list[Any] | None]) 
         if spec is None:
             return array
         axes = (tuple(names) if isinstance(names, list) else names for names in spec)  # from JSON
-        return processes.put(processes.gather(array), jax.NamedSharding(mesh, jax.P(*axes)))
+        return global_arrays.put(global_arrays.gather(array), jax.NamedSharding(mesh, jax.P(*axes)))
 
     arrays, structure = jax.tree.flatten(weights)
     return structure.unflatten(map(place, arrays, specs))

@@ -16,6 +16,7 @@ import numpy as np
 from ....core.kernels import blas
 from ....core.kernels.cpp import calls
 from ....core.programs import compiled
+from ....core.programs.weights import Weights
 from ....core.quantization.packed.network import for_inference
 from ...decoding.beam import split_logits
 from ...runtime.numpy_layers import ArrayNetwork
@@ -53,15 +54,15 @@ class ParakeetPrograms:
         transform = for_inference if bits < 32 else None
         self._programs = compiled.ProgramCache(folder, _SOURCES, transform, f"{calls.register()}")
 
-        def part(prefix: str) -> compiled.Weights:
-            return compiled.Weights({x: params[x] for x in params if x.startswith(prefix)})
+        def part(prefix: str) -> Weights:
+            return Weights({x: params[x] for x in params if x.startswith(prefix)})
 
         self._subsampling, self._projector = (
             part("encoder.subsampling."),
             part("encoder_projector."),
         )
         self._decoder, self._joint = part("decoder."), part("joint.")
-        self._blocks = [*map(compiled.Weights, network.split_blocks(params))]
+        self._blocks = [*map(Weights, network.split_blocks(params))]
 
         # No recording changes these, and those of the longest window serve all shorter ones.
         self._distance_keys = [self._encode_distances(x, WINDOWS[-1]) for x in self._blocks]
@@ -120,7 +121,7 @@ class ParakeetPrograms:
             x = self._programs.run(network.apply_block, block, valid.shape, x, valid, keys)
         return x
 
-    def _encode_distances(self, block: compiled.Weights, window: int) -> jax.Array:
+    def _encode_distances(self, block: Weights, window: int) -> jax.Array:
         def encode_distances(params: Any) -> jax.Array:
             return network.encode_distances(params, window)
 

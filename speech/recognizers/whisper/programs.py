@@ -10,6 +10,7 @@ import numpy as np
 
 from ....core.kernels.cpp import calls
 from ....core.programs import compiled
+from ....core.programs.weights import Weights
 from ....core.quantization import deployed
 from ...hub import whisper
 from ...hub.whisper import KeysValues
@@ -42,7 +43,7 @@ class WhisperPrograms:
     def __init__(self, params: Any, bits: int, folder: Path):
         self.filters = params["encoder.conv1.weight"].shape[1]  # mel filters of the features
         self.vocabulary_size = params["decoder.embed_tokens.weight"].shape[0]
-        self._weights = compiled.Weights(params)
+        self._weights = Weights(params)
         self._dtype = jnp.float32 if bits == 32 else jnp.bfloat16  # of keys and values
         # Fusion would save 3% of the encoder's time, and its rounding changes doubtful words.
         transform = deployed if bits < 32 else None

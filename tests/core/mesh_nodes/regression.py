@@ -15,6 +15,7 @@ import orbax.checkpoint as ocp
 
 import gossamer
 from gossamer.core import processes
+from gossamer.core.jax_tools import global_arrays
 
 WIDTH, ROWS = 32, 96  # The kernel is just large enough to be compressed.
 TRUTH = 0.02 * np.random.default_rng(0).normal(size=(WIDTH, WIDTH)).astype(np.float32)
@@ -53,7 +54,7 @@ class Training:
         self.step = jax.jit(gossamer.per_node(step, self.mesh, batch="rows"))
 
     def put(self, array, *spec):
-        return processes.put(array, jax.NamedSharding(self.mesh, jax.P(*spec)))
+        return global_arrays.put(array, jax.NamedSharding(self.mesh, jax.P(*spec)))
 
     def train(self, state, steps, draw=draw_rows):
         """The state after the steps of these numbers, and their losses."""

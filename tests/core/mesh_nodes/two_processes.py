@@ -15,6 +15,7 @@ from flax import nnx
 
 import gossamer
 from gossamer.core import processes
+from gossamer.core.jax_tools import global_arrays
 from gossamer.core.mesh_nodes import agreement
 
 
@@ -55,7 +56,7 @@ def main(address, index):
 
     joined = jax.make_array_from_process_local_data(sharded(("data", "fsdp")), own)
     start("same", same, same)
-    start("joined", processes.put(same, sharded("fsdp")), joined)
+    start("joined", global_arrays.put(same, sharded("fsdp")), joined)
     start("rounded", same * np.float32(1 + 1e-6 * index), same)
     start(
         "noise", same, same, key=np.uint32([0, index]), typed=jax.random.key(index), sum=own[0, 0]

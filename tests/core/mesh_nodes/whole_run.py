@@ -24,7 +24,7 @@ from jax.experimental import multihost_utils
 
 import gossamer
 from gossamer.core import processes, training
-from gossamer.core.jax_tools import trees
+from gossamer.core.jax_tools import global_arrays, trees
 
 README = Path(__file__).parents[3] / "README.md"
 STEPS, EVALUATE_EVERY, WIDTH = 1000, 100, 256
@@ -81,7 +81,9 @@ def main(address, index, folder):
     with counted("start"):
         batch = jax.make_array_from_process_local_data(jax.NamedSharding(mesh, jax.P("data")), rows)
         params = model.init(jax.random.key(0), rows)
-        params = jax.tree.map(lambda x: processes.put(x, jax.NamedSharding(mesh, jax.P())), params)
+        params = jax.tree.map(
+            lambda x: global_arrays.put(x, jax.NamedSharding(mesh, jax.P())), params
+        )
         template = params, state = jax.block_until_ready((params, tx.init(params)))
     with counted("first step"):
         params, state, _ = jax.block_until_ready(step(params, state, batch))

@@ -26,6 +26,7 @@ import pytest
 
 from gossamer.core import processes, training
 from gossamer.core.files import locks
+from gossamer.core.jax_tools import global_arrays
 from gossamer.core.runs import buckets, checkpoint_folder, checksums, folder_lock, manifest
 
 NUM_STEPS, SIZE = 40, 4096
@@ -64,8 +65,8 @@ def train(
         jax.sharding.Mesh(np.array(jax.devices()), ("data",)), jax.P("data")
     )
     state = {
-        "weights": processes.put(FIRST_WEIGHTS, sharding),
-        "best": processes.put(np.full(2, np.inf, np.float32), sharding.update(spec=jax.P())),
+        "weights": global_arrays.put(FIRST_WEIGHTS, sharding),
+        "best": global_arrays.put(np.full(2, np.inf, np.float32), sharding.update(spec=jax.P())),
         "own": np.int32(0),  # differs between the processes
     }
     batches, steps_taken = Batches(on_batch), []
@@ -107,7 +108,7 @@ def is_undisturbed(state):
     expected = np.split(FIRST_WEIGHTS.copy(), jax.process_count())[jax.process_index()]
     for number in range(1, NUM_STEPS + 1):
         expected += np.float32(stride * number)
-    has_weights = np.array_equal(processes.local(state["weights"]), expected)
+    has_weights = np.array_equal(global_arrays.local(state["weights"]), expected)
     return bool(has_weights and state["own"] == stride * NUM_STEPS)
 
 

@@ -10,7 +10,7 @@ import pytest
 import gossamer
 from gossamer import testing
 from gossamer.core.jax_tools import paths
-from gossamer.core.wire import volume
+from gossamer.core.wire import ring
 
 from ..programs import make_mesh
 
@@ -122,7 +122,7 @@ def test_each_node_trains_as_if_it_were_alone(loss, only_sends_the_loss):
 def test_only_the_sum_and_its_gradient_are_sent_and_no_row_of_an_example(loss, size):
     *_, traffic = step_from_own_weights(loss)
     outer_steps = traffic.dense_bytes / 100
-    sums_and_loss = volume.all_reduce_bytes(4 * (2 * size + 1), NODES)
+    sums_and_loss = ring.all_reduce_bytes(4 * (2 * size + 1), NODES)
     assert traffic.num_bytes == pytest.approx(outer_steps + sums_and_loss)
 
 

@@ -15,6 +15,7 @@ from flax import nnx
 import gossamer
 from gossamer import speech
 from gossamer.core import processes
+from gossamer.core.jax_tools import global_arrays
 
 X = np.random.default_rng(0).standard_normal((8, 64), np.float32)
 FRAMES = X.reshape(2, 32, 8), np.zeros((2, 32), np.float32)  # features and paddings
@@ -69,7 +70,7 @@ def shard(mesh, spec):
 
     def put(leaf):
         is_divisible = np.ndim(leaf) and len(leaf) % mesh.size == 0
-        return processes.put(leaf, jax.NamedSharding(mesh, spec if is_divisible else jax.P()))
+        return global_arrays.put(leaf, jax.NamedSharding(mesh, spec if is_divisible else jax.P()))
 
     return lambda tree: jax.tree.map(put, tree)
 

@@ -9,6 +9,7 @@ import pytest
 
 import gossamer
 from gossamer.core.programs import compiled
+from gossamer.core.programs.weights import Weights
 from gossamer.core.quantization.fusion import inference
 
 pytestmark = pytest.mark.slow
@@ -98,6 +99,6 @@ def test_weights_that_differ_in_a_constant_share_no_program(tmp_path):
     programs = compiled.ProgramCache(tmp_path, (), None, "")
     for value in 1, 2:
         params = {"key": jax.random.key(0), "large": np.ones(10_000), "small": np.full(3, value)}
-        weights = compiled.Weights(params, embeds_small=True)
+        weights = Weights(params, embeds_small=True)
         assert len(weights.leaves) == 2
         assert programs.run(total, weights, ()) == 10_000 + 3 * value

@@ -13,6 +13,7 @@ import numpy as np
 import gossamer
 from gossamer.core import processes
 from gossamer.core.files import locks
+from gossamer.core.jax_tools import global_arrays
 from gossamer.core.quantization.pretrained._format_pass import FormatRounder
 from gossamer.core.quantization.pretrained._passes import Rounder
 
@@ -37,7 +38,7 @@ def calibrate(arrays, folder, **options):
     options |= {"checkpoints": folder, "compare": False, "show_progress": False}
     small = gossamer.quantize_pretrained(apply, params, [batch, batch], **options)
     leaves = jax.tree.leaves(small.params)
-    return [*rounded], [(processes.gather(x).tobytes(), x.sharding) for x in leaves]
+    return [*rounded], [(global_arrays.gather(x).tobytes(), x.sharding) for x in leaves]
 
 
 def main(address, index, root):
@@ -47,7 +48,7 @@ def main(address, index, root):
     record_calls(FormatRounder, "_round")
     record_calls(Rounder, "round")
     mesh = jax.make_mesh((2,), ("fsdp",), (jax.sharding.AxisType.Auto,))
-    sharded = [processes.put(x, jax.NamedSharding(mesh, jax.P("fsdp"))) for x in ARRAYS]
+    sharded = [global_arrays.put(x, jax.NamedSharding(mesh, jax.P("fsdp"))) for x in ARRAYS]
     told = {}
 
     for name, folder, options in (
