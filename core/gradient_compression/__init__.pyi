@@ -6,8 +6,8 @@ from .compressor import Reduced as Reduced
 from .diloco_recipe import diloco as diloco
 from .local_muon import muloco as muloco
 from .low_rank import power_sgd as power_sgd
+from .low_rank_optimizer import low_rank_adamw as low_rank_adamw
 from .matrices import find_matrices as find_matrices
-from .optimizers import low_rank_adamw as low_rank_adamw
 from .optimizers import sparse_adamw as sparse_adamw
 from .optimizers import sparse_sgd as sparse_sgd
 from .sign import sign_compressor as sign_compressor

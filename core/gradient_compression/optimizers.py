@@ -29,7 +29,7 @@ import optax
 
 from ..jax_tools import annotations, trees
 from ..replicas import frozen, stacks
-from . import _float16, subspaces
+from . import _float16
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
 from .sparsification import clt_k
 
@@ -126,102 +126,12 @@ def sparse_adamw(
         C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
             Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
     """
-    is_dense = _make_dense_mask_fn(rate, dense, axis_name)
+    is_dense = make_dense_mask_fn(rate, dense, axis_name)
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
-    without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
-    return _chain(
-        _compressed_mean(compressor, rate, is_dense, axis_name, specs),
-        _partition(is_dense, adam, without_momentum),
-        optax.add_decayed_weights(weight_decay, mask),
-        optax.scale_by_learning_rate(learning_rate),
-    )
-
-
-def low_rank_adamw(
-    learning_rate: optax.ScalarOrSchedule,
-    b1: float = 0.9,
-    b2: float = 0.999,
-    eps: float = 1e-8,
-    eps_root: float = 0.0,
-    mu_dtype: Any = None,
-    weight_decay: optax.ScalarOrSchedule = 1e-4,
-    mask: Any = None,
-    *,
-    nesterov: bool = False,
-    rate: float = 100,
-    axis_name: str | None = "learner",
-) -> optax.GradientTransformationExtraArgs:
-    """Replaces ``optax.adamw`` for training from scratch, with 100x compression by default.
-
-    For each weight matrix, the replicas send two low-rank factors of the gradient, quantized to 4
-    bits. The matrix is updated along the orthonormalized directions of the averaged factors (see
-    `subspaces`). Vectors and small arrays use AdamW, and their gradients are also quantized to 4
-    bits. All of this data is sent in a single exchange per step.
-
-    The optimizer averages the local gradients across replicas itself, so remove any ``pmean`` of
-    the gradients. Keep the learning rate that you use without compression. In an ``optax.chain``,
-    put gradient clipping before this optimizer.
-
-    Args:
-        learning_rate: the learning rate or schedule. The arguments from here through `nesterov`
-            correspond to those of ``optax.adamw``.
-        b1: the decay rate of the momentum. Only vectors and small arrays use momentum.
-        b2: the decay rate of AdamW's second-moment estimates.
-        eps: a small constant added to the denominator, outside the square root.
-        eps_root: a small constant added to the second moments, inside the square root.
-        mu_dtype: the dtype of the momentum buffers.
-        weight_decay: the weight decay coefficient, which is multiplied by the learning rate.
-        mask: a mask of the parameters to apply weight decay to, as in ``optax.adamw``. Defaults to
-            all parameters.
-        nesterov: whether to use Nesterov momentum.
-        rate: the compression ratio: the size of a float32 matrix in bytes divided by the bytes sent
-            for it. A ratio of 1 selects uncompressed AdamW.
-        axis_name: the name of the data-parallel axis, or None for a single replica, in which case
-            this is ``optax.adamw``.
-
-    Returns:
-        An optimizer whose updates are identical on all replicas. Its state differs between
-        replicas, so each replica needs a separate copy.
-
-    Example:
-        This example trains two replicas with `parallelize`, which can simulate them on one device.
-        With ``jax.jit`` and a device mesh, use `across_nodes` and `per_node` instead.
-
-        >>> optimizer = gossamer.low_rank_adamw(1e-2, rate=10)
-        >>> loss = lambda weights, rows: jnp.mean((rows @ weights - rows) ** 2)
-        >>> def step(weights, state, rows):
-        ...     updates, state = optimizer.update(jax.grad(loss)(weights, rows), state, weights)
-        ...     return optax.apply_updates(weights, updates), state
-        >>> step_of_all = gossamer.parallelize(step, 2)
-        >>> start, rows = jnp.zeros((32, 32)), jax.random.normal(jax.random.key(0), (2, 256, 32))
-        >>> weights, state = gossamer.replicate((start, optimizer.init(start)), 2)
-        >>> for _ in range(400):
-        ...     weights, state = step_of_all(weights, state, rows)
-        >>> print(f"loss {loss(start, rows):.2f} -> {loss(gossamer.average(weights), rows):.2f}")
-        loss 1.02 -> 0.00
-
-    References:
-        T. Vogels, S. P. Karimireddy, M. Jaggi, "PowerSGD: Practical Low-Rank Gradient Compression
-            for Distributed Optimization", 2019, arXiv:1905.13727.
-        K. Ahn et al., "Dion: Distributed Orthonormalized Updates", 2025, arXiv:2504.05295.
-    """
-    # `dense=False` compresses small arrays too.
-    is_dense = _make_dense_mask_fn(rate, dense=False, axis_name=axis_name)
-
-    def gets_adam(params: Any) -> Any:
-        """Returns a mask of the arrays that use Adam: all but the compressed matrices."""
-
-        def for_array(is_uncompressed: bool, x: Any) -> bool:
-            return is_uncompressed or not subspaces.is_matrix(jnp.shape(x))
-
-        return jax.tree.map(for_array, is_dense(params), params)
-
-    adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
-    without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
-    return _chain(
-        # This returns orthonormal directions for matrices, and mean gradients for other arrays.
-        _compressed_mean(subspaces.orthonormal_directions(), rate, is_dense, axis_name, None),
-        _partition(gets_adam, adam, without_momentum),
+    without_momentum = scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
+    return chain_transforms(
+        compressed_mean(compressor, rate, is_dense, axis_name, specs),
+        partition(is_dense, adam, without_momentum),
         optax.add_decayed_weights(weight_decay, mask),
         optax.scale_by_learning_rate(learning_rate),
     )
@@ -287,24 +197,24 @@ def sparse_sgd(
     """
     if isinstance(momentum, int | float) and not 0 <= momentum < 1:
         raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")
-    is_dense = _make_dense_mask_fn(rate, dense, axis_name)
-    transforms = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
+    is_dense = make_dense_mask_fn(rate, dense, axis_name)
+    transforms = [compressed_mean(compressor, rate, is_dense, axis_name, specs)]
     if momentum is not None:
         trace = optax.trace(momentum, nesterov, accumulator_dtype)
         # Compressed arrays use no momentum. Scaling by 1 / (1 - momentum), the sum of the geometric
         # series, keeps the effective learning rate of SGD with momentum.
-        transforms.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
-    return _chain(*transforms, optax.scale_by_learning_rate(learning_rate))
+        transforms.append(partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
+    return chain_transforms(*transforms, optax.scale_by_learning_rate(learning_rate))
 
 
-def _chain(
+def chain_transforms(
     mean: optax.GradientTransformation, *others: optax.GradientTransformation
 ) -> optax.GradientTransformationExtraArgs:
     """Like ``optax.chain``, but what follows the `mean` computes in float32 in place of float16."""
     return _float16.narrowed(optax.chain(mean, *map(_float16.widened, others)))
 
 
-def _make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
+def make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
     """Returns a function that maps the parameters to a mask of the arrays sent uncompressed."""
     if callable(rate) or not jax.tree_util.all_leaves([rate]):  # a function, or a pytree of ratios
         raise TypeError(
@@ -326,7 +236,7 @@ def _make_dense_mask_fn(rate: float, dense: Any, axis_name: str | None) -> Calla
     return is_dense
 
 
-def _compressed_mean(
+def compressed_mean(
     compressor: Compressor | None,
     rate: float,
     is_dense: Callable[[Any], Any],
@@ -347,7 +257,7 @@ def _compressed_mean(
     return frozen.with_zero_gradients(mean)
 
 
-def _partition(
+def partition(
     is_dense: Callable[[Any], Any],
     for_dense: optax.GradientTransformation,
     for_compressed: optax.GradientTransformation,
@@ -360,7 +270,7 @@ def _partition(
     return optax.partition({"dense": for_dense, "compressed": for_compressed}, label)
 
 
-def _scale_by_factored_rms(
+def scale_by_factored_rms(
     b2: float, eps: float, eps_root: float, *, largest: float
 ) -> optax.GradientTransformation:
     """Divides gradients by their factored RMS, clips them to ±`largest`, and caps the RMS at 1."""

@@ -136,11 +136,11 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     All replicas have the same step, so their maximum equals it. With a batched step, ``jax.vmap``
     would compute every step-dependent branch for every replica.
     """
-    local_axes = local_axes.list_local_axes()
+    mapped_axes = local_axes.list_mapped_axes()
     # A ``jax.vmap`` of the user's may bind the axis too.
-    local_axes += tuple(
+    mapped_axes += tuple(
         axis
         for axis in annotations.as_axes(axis_name)
-        if surroundings.are_simulated(axis) and axis not in local_axes
+        if surroundings.are_simulated(axis) and axis not in mapped_axes
     )
-    return jax.lax.pmax(step, local_axes) if local_axes else step
+    return jax.lax.pmax(step, mapped_axes) if mapped_axes else step

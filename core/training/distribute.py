@@ -24,7 +24,8 @@ from ..gossip import gossip, local_sgd
 from ..gradient_compression import compressed_gossip, error_feedback, low_rank
 from ..gradient_compression.diloco_recipe import diloco
 from ..gradient_compression.local_muon import count_local_steps, muloco
-from ..gradient_compression.optimizers import low_rank_adamw, sparse_adamw, sparse_sgd
+from ..gradient_compression.low_rank_optimizer import low_rank_adamw
+from ..gradient_compression.optimizers import sparse_adamw, sparse_sgd
 from ..learners_config import CompressionConfig, LearnersConfig
 from ..programs.split_step import SplitStep
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise

@@ -17,6 +17,7 @@ from flax import nnx
 from flax.training.train_state import TrainState
 
 import gossamer
+from gossamer.core.jax_tools import global_arrays
 
 VOCABULARY, WIDTH, BATCH, LENGTH = 256, 256, 16, 4
 
@@ -33,7 +34,7 @@ class Program(NamedTuple):
         """Tokens that count upwards, which a model can learn."""
         first = np.random.default_rng(number).integers(0, 32, (BATCH, 1), np.int32)
         rows = jax.P(self.rows)
-        return gossamer.core.processes.put(
+        return global_arrays.put(
             first + np.arange(LENGTH + 1, dtype=np.int32), jax.NamedSharding(self.mesh, rows)
         )
 
@@ -92,7 +93,7 @@ def plain(optimizer, mesh, *, dense=False, spec=(), dtype=jnp.float32, **options
     sharding = jax.NamedSharding(mesh, jax.P(*spec))
     everywhere = jax.NamedSharding(mesh, jax.P())
     weights = {
-        name: gossamer.core.processes.put(array, sharding if array.ndim == 2 else everywhere)
+        name: global_arrays.put(array, sharding if array.ndim == 2 else everywhere)
         for name, array in plain_weights(dtype).items()
     }
     if not dense:

@@ -13,6 +13,7 @@ import json, sys
 import gossamer, jax, numpy as np, optax
 from flax import nnx
 from gossamer.core import learners, processes
+from gossamer.core.jax_tools import global_arrays
 
 if sys.argv[1:]:
     processes.join(sys.argv[1])
@@ -34,7 +35,7 @@ state = jax.device_get(gossamer.replicate((model, optimizer), 2))
 state, losses = learners.place(state, 2, engine="auto"), []
 for x in np.random.default_rng(0).standard_normal((4, 2, 16, 400), np.float32):
     *state, loss = step(*state, x)
-    losses.append(processes.gather(loss).tolist())
+    losses.append(global_arrays.gather(loss).tolist())
 print(json.dumps([losses, sum("train" in name for name in compiled)]))
 """
 

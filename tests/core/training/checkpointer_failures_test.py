@@ -142,10 +142,11 @@ QUOTA_OF_ONE_HOST = """
 import resource, sys
 import gossamer, jax, numpy as np
 from gossamer.core import processes, training
+from gossamer.core.jax_tools import global_arrays
 
 processes.join(sys.argv[1])
 rows = jax.NamedSharding(gossamer.make_mesh((2,), ("data",)), jax.P("data"))
-state = (processes.put(np.random.default_rng(0).random(10**5, np.float32), rows),)
+state = (global_arrays.put(np.random.default_rng(0).random(10**5, np.float32), rows),)
 limits = resource.getrlimit(resource.RLIMIT_FSIZE)
 with training.Checkpointer(sys.argv[2], every_seconds=1e-12) as checkpointer:
     checkpointer.restore(state)

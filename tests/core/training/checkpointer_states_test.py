@@ -164,10 +164,11 @@ TWO_HOSTS = """
 import sys
 import gossamer, grain, jax, numpy as np
 from gossamer.core import processes, training
+from gossamer.core.jax_tools import global_arrays
 
 processes.join(sys.argv[1])
 mesh, host = gossamer.make_mesh((2,), ("data",)), jax.process_index()
-weights = processes.put(np.arange(2, dtype=np.float32), jax.NamedSharding(mesh, jax.P("data")))
+weights = global_arrays.put(np.arange(2, dtype=np.float32), jax.NamedSharding(mesh, jax.P("data")))
 loader = iter(grain.load(list(range(99))))
 template = {"weights": weights, "loader": loader.get_state(), "key": jax.random.key(0), "epoch": 0}
 template |= {"log": {"seconds": 0.0, "losses": [], "epoch": 0}, "own_mean": jax.numpy.zeros(2)}

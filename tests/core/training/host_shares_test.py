@@ -15,6 +15,7 @@ SCRIPT = """
 import json, sys
 import gossamer, jax, numpy as np
 from gossamer.core import processes, training
+from gossamer.core.jax_tools import global_arrays
 from gossamer.core.training import host_shares
 from gossamer.core.training.loader import Loader
 from jax.experimental import multihost_utils
@@ -43,7 +44,7 @@ with host_shares.reading_shares(batches := make(num_devices=2), alone.learner_sh
 # The devices of a process need not be neighbors in the mesh.
 mesh = gossamer.make_mesh((2, 2), ("host", "device"))
 sharding = jax.NamedSharding(mesh, jax.P(("device", "host")))
-assert processes.gather(next(make(sharding=sharding))["x"]).tolist() == list(range(8))
+assert global_arrays.gather(next(make(sharding=sharding))["x"]).tolist() == list(range(8))
 assert read == [{0, 1, 4, 5}, {2, 3, 6, 7}][host]
 
 # `pmap` accepts the part of the local devices.
@@ -60,7 +61,7 @@ sums = training.fit(step, np.zeros((4, 2), np.float32), batches, **options)
 assert read == set(range(4 * host, 4 * host + 4))
 training.fit(step, np.zeros((4, 2), np.float32), make(num_devices=4), **options)
 assert next(batches)["x"].ravel().tolist() == list(range(300, 308))
-print(json.dumps(processes.gather(sums).ravel().tolist()))
+print(json.dumps(global_arrays.gather(sums).ravel().tolist()))
 """
 
 
