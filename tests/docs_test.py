@@ -173,15 +173,15 @@ def test_each_stub_gets_a_page_which_is_written_once(api, tmp_path):
     gone = tmp_path / "core/gone.rst"
     gone.parent.mkdir()
     gone.touch()
-    api.pages.write(tmp_path, api.offered, [api.top["core.learners"]])
+    api.pages.write(tmp_path, api.offered, [api.top["core.processes"]])
     assert not gone.exists()
     stubs = [stub for top in api.names.PACKAGES for stub in (ROOT / top).rglob("__init__.pyi")]
     packages = {".".join(("gossamer", *stub.parent.relative_to(ROOT).parts)) for stub in stubs}
     assert {page.stem for page in tmp_path.glob("*.rst")} == {"index", "gossamer", *packages}
-    source = tmp_path / "source/gossamer.core.learners.rst"
-    assert ".. literalinclude:: /core/learners.py" in source.read_text()
+    source = tmp_path / "source/gossamer.core.processes.rst"
+    assert ".. literalinclude:: /core/processes.py" in source.read_text()
     written = source.stat().st_mtime_ns
-    api.pages.write(tmp_path, api.offered, [api.top["core.learners"]])
+    api.pages.write(tmp_path, api.offered, [api.top["core.processes"]])
     assert source.stat().st_mtime_ns == written
 
 

@@ -26,9 +26,9 @@ from typing import Any, NamedTuple
 import jax
 from jax.core import Tracer
 
-from .. import learners
 from ..jax_tools import annotations
 from ..jax_tools.paths import Path, as_path
+from ..learners.leading_axis import copy_to_learners
 from ..replicas.node_mark import PER_NODE, without_mark
 from .mapping import Nodes
 
@@ -191,7 +191,7 @@ def stack(node: Any, nodes: Nodes) -> dict[str, Stacked]:
     (array,) = jax.tree.leaves(node)
     axis_name, inner_axes = nodes.axis_name, nodes.inner_axes
     inner_spec = actual_spec(node, inner_axes)
-    copies = learners.copy_to_learners(array, nodes.number, nodes.mesh, axis_name, inner_spec)
+    copies = copy_to_learners(array, nodes.number, nodes.mesh, axis_name, inner_spec)
     placement = find_placement(node, inner_axes)
 
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.

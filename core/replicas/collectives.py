@@ -136,7 +136,7 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     All replicas have the same step, so their maximum equals it. With a batched step, ``jax.vmap``
     would compute every step-dependent branch for every replica.
     """
-    mapped_axes = local_axes.list_mapped_axes()
+    mapped_axes = local_axes.list_local_axes()
     # A ``jax.vmap`` of the user's may bind the axis too.
     mapped_axes += tuple(
         axis

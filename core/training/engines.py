@@ -25,6 +25,7 @@ from ..files import caching
 from ..guards import resources
 from ..guards.texts import show
 from ..jax_tools import trees
+from ..learners.engines import lay_out
 from ..learners_config import LearnersConfig
 from ..programs.split_step import SplitStep
 from . import asynchronous, distribute, host_memory, host_shares, loop
@@ -66,7 +67,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         step = step_of_learner(task, config, loss)
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
-    if task.saves_memory and learners.lay_out(number, engine).num_devices == 1:
+    if task.saves_memory and lay_out(number, engine).num_devices == 1:
         step = _jit_frugally(program, task)
     else:
         step = program(task.loss)
@@ -115,7 +116,7 @@ def describe_devices(config: LearnersConfig) -> str:
     if config.engine == "threads":
         used = 1 if config.algorithm == "delay_by_one" else min(number, len(devices))
     else:
-        used = learners.lay_out(number, config.engine).num_devices
+        used = lay_out(number, config.engine).num_devices
     where = "the only device" if len(devices) == 1 else f"{used} of {len(devices)} devices"
     line = f"{who} on {where} ({devices[0].device_kind})."
     if used >= len(devices):
