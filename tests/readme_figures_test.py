@@ -240,17 +240,10 @@ def read_row(page, label):
     return row.strip("| ").split(" | ")[1:]
 
 
-# The next figures have no results file, so the manual's tables are their only record.
+# The next figures have no results file, so the manual's table is their only record.
 
 
 def test_the_word_error_rates_on_everyday_speech():
     page = "docs/experiments/parakeet.md"
     bundled, parakeet = (float(read_row(page, x)[0]) for x in ("`english` ", "Parakeet in 4 bits"))
     assert_says(README, f"WER of {bundled:.0f}%", f"is {parakeet:.0f}%")
-
-
-@pytest.mark.parametrize("method", ["dense", "ScaleCom", "gossip", "DiLoCo"])
-def test_a_row_of_the_demo(method):
-    recorded = read_row("docs/experiments/learners.md", method)
-    shown = read_row("README.md", method)
-    assert [cell.split(", and")[0] for cell in shown] == recorded

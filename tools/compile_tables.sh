@@ -22,7 +22,6 @@ methods="dense_adamw diloco diloco_adamw sparse_adamw muloco local_steps gossip_
     delay_by_one sparse_sgd scalecom power_sgd low_rank_adamw straight_through"
 run learners/step_costs --h100 --devices-per-node 32 --layers 32 --width 4096 --methods $methods
 run learners/step_costs --h100 --devices-per-node 32 --layers 88 --width 8192 --methods $methods
-run learners/step_costs --h100 --methods dense_adamw diloco muloco
 
 run learners/overlap_on_h100
 run learners/overlap_on_h100 --nodes 4

@@ -39,11 +39,6 @@ def step_costs():
             " / ".join(step_ms(x) for x in sizes),
             " / ".join(f"{x['inter_node_mb']:,.0f}" for x in sizes),
         )
-    for method in "dense_adamw", "diloco", "muloco":
-        figures = results[f"20 x 2048 on 2 x 4 H100s: {method}"]
-        other_ms = figures["kernel_ms"] - figures["matmul_ms"]
-        cells = figures["memory_gb"], figures["matmul_ms"], other_ms, figures["intra_node_ms"]
-        yield row(*(f"{x:.1f}" for x in cells))
 
 
 def overlap_on_h100():
