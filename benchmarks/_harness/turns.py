@@ -1,6 +1,5 @@
 """Fair timing: contenders take turns in one process."""
 
-import statistics
 import time
 from collections.abc import Callable
 
@@ -31,8 +30,3 @@ def alternate(
             if turn:
                 times[name].append(clock() - start)
     return times
-
-
-def timed(run: Callable, turns: int) -> float:
-    """The median seconds of one contender alone, see `alternate`."""
-    return statistics.median(alternate({"": run}, turns)[""])

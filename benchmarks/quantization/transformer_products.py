@@ -13,9 +13,12 @@ import statistics
 from collections.abc import Callable
 from typing import Any
 
+import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
+
+# isort: split
 import jax
 import numpy as np
-import onnx_products
+import onnxruntime
 
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.quantization import (
@@ -98,7 +101,11 @@ def in_onnx(bits: int, layers: int, x: Inputs) -> Callable[[], Any]:
         constants = graph.constant(codes), graph.constant(scales)
         result = graph.add(kind, names[str(inputs)], *constants, domain=CONTRIB, **how)
         graph.output(f"y{number}", result, ["rows", outputs])
-    return functools.partial(onnx_products.load(graph).run, None, x)
+    options = onnxruntime.SessionOptions()
+    options.intra_op_num_threads = 1
+    options.log_severity_level = 3
+    session = onnxruntime.InferenceSession(graph.to_model().SerializeToString(), options)
+    return functools.partial(session.run, None, x)
 
 
 if __name__ == "__main__":

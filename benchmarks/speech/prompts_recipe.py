@@ -18,14 +18,15 @@ from pathlib import Path
 
 import cattrs
 import numpy as np
-import prompts_paired
 
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.benchmarks._harness.ablation import merge, read_results, store_result
+from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.corpora import corpus
-from gossamer.speech.jobs import alternatives, transducer
+from gossamer.speech.jobs import alternatives, evaluation, transducer
+from gossamer.speech.recognizers.transducer.recognizer import Recognizer
 
 START = "runs/refined"  # whose results RESULTS holds
 RESULTS = Path(__file__).with_suffix(".json")
@@ -83,18 +84,35 @@ def main():
             config = configure(change, options.steps, options.rate, seed, str(lists))
             transducer.train(config, folder)
             model = transducer.find_recognizer(str(folder))
-            errors = prompts_paired.count_errors(model, prompts_paired.held_out())
-            store_result(name, errors, RESULTS)
+            store_result(name, count_errors(model), RESULTS)
     print()
     print_table(runs)
 
 
+def read_held_out() -> list[corpus.Utterance]:
+    """Returns the validation and test utterances."""
+    prompts = corpus.telephone_prompts()
+    return [split[i] for split in (prompts.dev, prompts.test) for i in range(len(split))]
+
+
+def count_errors(model: Recognizer) -> np.ndarray:
+    """Returns the number of wrong words in each held-out utterance."""
+    utterances = read_held_out()
+    read = evaluation.evaluate(model, utterances, timed=False).transcripts
+    return wrong_words([utterance.text for utterance in utterances], [heard.text for heard in read])
+
+
 def print_table(runs: dict[str, dict[str, int]]) -> None:
-    """Of finished runs, by change."""
+    """Prints each change's WER over its finished runs, and its difference from the first's."""
     known = read_results(RESULTS)
-    prompts_paired.print_table(
-        {change: [np.array(known[name]) for name in names] for change, names in runs.items()}
-    )
+    lengths = np.array([len(utterance.text.split()) for utterance in read_held_out()])
+    errors = {change: np.mean([known[x] for x in names], axis=0) for change, names in runs.items()}
+    first, *others = errors
+    print(f"{'':40}{'WER, %':>8}{'difference (95%)':>26}")
+    print(f"{first:40}{100 * errors[first].sum() / lengths.sum():8.1f}")
+    for change in others:
+        rate = 100 * errors[change].sum() / lengths.sum()
+        print(f"{change:40}{rate:8.1f}{difference(errors[change] - errors[first], lengths):>26}")
 
 
 def configure(change: str, steps: int, rate: float, seed: int, lists: str) -> SpeechConfig:

@@ -10,8 +10,7 @@
 The test rows of the list are transcribed one by one.  Figures, as Whisper writes them, count as
 their digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading
 is not counted.  Memory is the most that the process held.  All get whole recordings, so the latency
-of the first word is that of the text: the median time for a recording.  For streams see
-`streams.py`.
+of the first word is that of the text: the median time for a recording.
 """
 
 import argparse
