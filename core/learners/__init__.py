@@ -17,8 +17,8 @@ The engines agree on gradients too.  Under ``jax.shard_map`` with its default ty
 gradient with respect to parameters that all devices share is silently their *sum*; here each
 learner differentiates its own loss, under every engine, whatever the function closes over.
 
-`engines` maps a function over the learners, and `leading_axis` adds their axis to arrays and
-removes it.
+`engines` maps a function over the learners, `layout` chooses their devices, and `leading_axis` adds
+their axis to arrays and removes it.
 """
 
 import lazy_loader

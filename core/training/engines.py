@@ -25,7 +25,7 @@ from ..files import caching
 from ..guards import resources
 from ..guards.texts import show
 from ..jax_tools import trees
-from ..learners.engines import lay_out
+from ..learners.layout import lay_out
 from ..learners_config import LearnersConfig
 from ..programs.split_step import SplitStep
 from . import asynchronous, distribute, host_memory, host_shares, loop
