@@ -20,7 +20,7 @@ export UV_PYTHON_DOWNLOADS := never
 help:
 	@echo "make demo    train with sparse gradients, gossip and 4-bit QAT, and write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
-	@echo "make test-slow      run the second tier, as CI does"
+	@echo "make test-slow      run the second tier"
 	@echo "make test-share     run this commit's share of the third tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
 	@echo "make test-transforms   run all tiers of gossip, compression and straight_through"
@@ -53,10 +53,11 @@ test-transforms: .venv/.develop
 	  tests/core/replicas tests/core/mesh_nodes/exchange_bytes_test.py \
 	  tests/core/quantization/qat_transform_test.py $(ARGS)
 
+# The variable keeps the pinned pyright from asking the index for a newer one.
 check: .venv/.develop
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/pyright
+	PYRIGHT_PYTHON_IGNORE_WARNINGS=1 $(BIN)/pyright
 	$(BIN)/lint-imports
 
 accelerators: .venv/.cuda
@@ -107,7 +108,7 @@ clean:
 	@$(INSTALL) -e '.[first-tier]'
 	@touch $@ .venv/.demo
 
-# With Ray, the checkers and the tools for wheels.
+# With Ray, pocketsphinx, which is compiled here, the checkers and the tools for wheels.
 .venv/.develop: .venv/.python $(SOURCES)
 	@$(INSTALL) -e '.[test]'
 	@touch $@ .venv/.test .venv/.demo

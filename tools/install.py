@@ -29,13 +29,20 @@ SHARED = ("index-url", "constraint", "trusted-host", "cert")
 def main(arguments: list[str]) -> int:
     """Installs what `arguments`, as of ``pip install``, name; returns the exit status."""
     pip = find_pip()
-    print("Installing uv, which installs the rest ...", flush=True)
-    if run(*pip, "install", "--quiet", "--no-deps", "--no-compile", "uv"):
+    if provide_uv(pip):
         print(f"Installing {' '.join(arguments)} ...", flush=True)
         if run(*UV, *configured(pip), PIP, *arguments):
             return 0
     print("Installing by pip, which may take some minutes ...", flush=True)
     return 0 if run(*pip, "install", PIP, *arguments) else 1
+
+
+def provide_uv(pip: list[str]) -> bool:
+    """Installs uv unless this environment has it; returns whether it is there now."""
+    if importlib.util.find_spec("uv"):
+        return True
+    print("Installing uv, which installs the rest ...", flush=True)
+    return run(*pip, "install", "--quiet", "--no-deps", "--no-compile", "uv")
 
 
 def find_pip() -> list[str]:
