@@ -3,30 +3,65 @@
     pytest --share 5a5dfe4f     the share of that commit, or of any other hexadecimal number
 
 A case's share depends on its name alone. Cases that are marked `on_demand` are in no share.
+
+Cases take from a second to minutes, so a share is cut by time: when its budget is spent, the cases
+that have not started are skipped. Their order depends on the whole commit, so each gets its turn.
 """
+
+import time
 
 import pytest
 
 from .sampling import shuffle_key
 
-NUM_SHARES = 64  # A share then takes about ten minutes on two slow cores; see BUILD.md.
+NUM_SHARES = 64  # Each then has about 110 cases, of which half test the three transforms.
+# How long after the collection a case may still start. The three transforms get the longer budget,
+# which only an unusually costly share should use up.
+BUDGET_SECONDS, TRANSFORMS_BUDGET_SECONDS = 60, 240
+# Words in the paths of the tests of fake quantization, gossip and gradient compression.
+TRANSFORMS = (
+    "conventions",
+    "gossip",
+    "gradient_compression",
+    "kernels",
+    "mesh_nodes",
+    "quantization",
+    "replicas",
+    "trained_as_deployed",
+)
+OUT_OF_TIME = "the share's time is spent"  # .ci/run looks for these words
+START = pytest.StashKey[float]()
 
 
 def pytest_addoption(parser):
     parser.addoption(
         "--share",
-        type=lambda digits: int(digits, 16) % NUM_SHARES,
+        type=lambda digits: int(digits, 16),
         metavar="HEX",
         help=f"run one of {NUM_SHARES} shares of the third tier, given a commit or another number",
     )
+    parser.addoption("--whole-share", action="store_true", help="run it without a budget of time")
 
 
 @pytest.hookimpl(trylast=True)  # once the tiers are marked
 def pytest_collection_modifyitems(config, items):
-    share = config.getoption("share")
-    if share is not None:
-        config.hook.pytest_deselected(items=[x for x in items if find_share(x) != share])
-        items[:] = [item for item in items if find_share(item) == share]
+    commit = config.getoption("share")
+    if commit is None:
+        return
+    share = commit % NUM_SHARES
+    config.hook.pytest_deselected(items=[x for x in items if find_share(x) != share])
+    items[:] = [item for item in items if find_share(item) == share]
+    items.sort(key=lambda item: shuffle_key(f"{commit} {item.nodeid}"))
+    config.stash[START] = time.monotonic()
+
+
+@pytest.hookimpl(tryfirst=True)  # before any fixture is set up
+def pytest_runtest_setup(item):
+    config = item.config
+    if config.getoption("share") is None or config.getoption("whole_share"):
+        return
+    if time.monotonic() - config.stash[START] > find_budget(item):
+        pytest.skip(OUT_OF_TIME)
 
 
 def find_share(item):
@@ -34,3 +69,10 @@ def find_share(item):
     if not item.get_closest_marker("release") or item.get_closest_marker("on_demand"):
         return None
     return int.from_bytes(shuffle_key(item.nodeid)) % NUM_SHARES
+
+
+def find_budget(item):
+    """Returns the seconds after which a case of a share no longer starts."""
+    path = item.nodeid.partition("::")[0]
+    tests_a_transform = any(word in path for word in TRANSFORMS)
+    return TRANSFORMS_BUDGET_SECONDS if tests_a_transform else BUDGET_SECONDS

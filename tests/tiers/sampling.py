@@ -1,8 +1,8 @@
 """Gives each case of a test the marks of its tier, so that ``-m`` selects a tier.
 
     first     neither mark                  make test
-    second    slow and not release          .ci/run
-    third     release                       make test-release, and a share of it in .ci/run
+    second    slow and not release          make test-slow
+    third     release                       make test-release, or a part by make test-share
 
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
