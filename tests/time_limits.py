@@ -12,7 +12,7 @@ import sys
 import pytest
 
 # Of the three tiers: more than twice what their longest tests take with empty caches on a machine
-# that is four times slower than the Xeon of BUILD.md.
+# that is four times slower than a Skylake Xeon of 2 GHz.
 FIRST_SECONDS, SLOW_SECONDS, RELEASE_SECONDS = 300, 1800, 4 * 3600
 GRACE = 0.2  # the share of its limit in which a failed test may clean up
 TERMINAL = pytest.StashKey[int]()  # a descriptor of the standard error that is not captured
