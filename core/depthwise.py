@@ -4,7 +4,7 @@ XLA's CPU convolves them group by group, which takes 20 to 100 times as long as 
 Here they are a primitive with the parameters of `conv_general_dilated`, so whatever reads a jaxpr
 can take them as convolutions. Their form is chosen when a program is lowered:
 
-    on a CPU                       the native kernel of kernels/cpp/depthwise.cpp
+    on a CPU                       the native kernel of `kernels.depthwise`
     there, if it cannot be used    a sum of shifted copies of the input, one for each tap
     on other platforms             XLA's convolution
 
@@ -15,7 +15,6 @@ primitive. A `form` is one of these implementations.
 
 import functools
 import math
-import operator
 from collections.abc import Callable
 from typing import Any
 
@@ -26,13 +25,12 @@ from jax.core import eval_jaxpr
 from jax.extend.core import JaxprEqn, Primitive
 from jax.interpreters import ad, batching, mlir
 
-from .kernels.choice import can_call_kernels
-from .kernels.cpp import calls
+from .kernels.choice import can_call_native
+from .kernels.depthwise import cpu, xla
 
 CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"  # primitives with equal parameters
 
 _MAX_TAPS = 81  # each is a term of the sum, which makes a larger kernel slow to compile
-_NATIVE_AXES = 2  # spatial ones; a sequence is an image of height 1
 
 _in_xla = jax.lax.conv_general_dilated_p.bind
 
@@ -101,86 +99,16 @@ def _with_channels_last(
     return jnp.moveaxis(y, -1, 1).transpose(np.argsort(result_axes))
 
 
-def _output_spatial_shape(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
-    """Returns the spatial shape of the result, for operands with channels last."""
-    # In XLA's options, "lhs" is the input and "rhs" the kernel.
-    dilated_input = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
-    padded = dilated_input + np.sum(options["padding"], axis=1)
-    dilated_kernel = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1
-    return np.maximum((padded - dilated_kernel) // options["window_strides"] + 1, 0)
-
-
-def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """Computes the convolution as a sum of shifted inputs, one per kernel position (tap).
-
-    `x` is ``[batch, *spatial, in]`` and `kernel` ``[*taps, out]``. For a sequence and three taps,
-    without stride or padding, ``y[t] = x[t] kernel[0] + x[t + 1] kernel[1] + x[t + 2] kernel[2]``.
-    """
-    output_sizes = _output_spatial_shape(x, kernel, options)
-    strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
-    # `pad` takes the zeros (before, after, between) the elements; those between dilate the input.
-    spatial_padding = [
-        (*edges, dilation - 1)
-        for edges, dilation in zip(options["padding"], options["lhs_dilation"], strict=True)
-    ]
-    no_padding = 0, 0, 0
-    padded = jax.lax.pad(x, jnp.zeros((), x.dtype), [no_padding, *spatial_padding, no_padding])
-
-    def multiply(tap: tuple[int, ...]) -> jax.Array:
-        """Returns one tap's term of the sum, ``[batch, *spatial, in, out / in]``."""
-        starts = np.array(tap) * dilations
-        stops = starts + output_sizes * strides
-        window = map(slice, starts.tolist(), stops.tolist(), strides.tolist())
-        shifted = padded[:, *window, :, None]  # [batch, *spatial, in, 1]
-        # Each input channel has its own outputs: [out] -> [1, ..., 1, in, out / in].
-        unit_axes = [1] * (x.ndim - 1)
-        tap_weights = kernel[tap].reshape(*unit_axes, x.shape[-1], -1)
-        return shifted * tap_weights
-
-    taps = np.ndindex(kernel.shape[:-1])
-    y = functools.reduce(operator.add, map(multiply, taps))
-    return y.reshape(*y.shape[:-2], kernel.shape[-1])
-
-
-def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """Convolves `x` ``[batch, *spatial, in]`` with `kernel` ``[*taps, out]`` in C++.
-
-    The C++ code knows only images with one output per channel. So each input channel is repeated
-    ``out / in`` times, and a sequence becomes an image of height 1.
-    """
-    output_sizes = _output_spatial_shape(x, kernel, options).tolist()
-    channels = kernel.shape[-1]
-    x = jnp.repeat(x, channels // x.shape[-1], axis=-1)
-    strides = options["window_strides"]
-    front_padding = [front for front, _ in options["padding"]]
-    kernel_dilations, input_dilations = options["rhs_dilation"], options["lhs_dilation"]
-    axis_options = list(zip(strides, front_padding, kernel_dilations, input_dilations, strict=True))
-    is_sequence = len(output_sizes) == 1
-    if is_sequence:
-        x, kernel = x[:, None], kernel[None]
-        output_sizes = [1, *output_sizes]
-        axis_options = [(1, 0, 1, 1), *axis_options]  # no stride, padding or dilation in height
-    result = jax.ShapeDtypeStruct((len(x), *output_sizes, channels), x.dtype)
-    flat_options = np.array(axis_options, np.int32).ravel()
-    y = jax.ffi.ffi_call(calls.DEPTHWISE, result)(x, kernel, axes=flat_options)
-    return y[:, 0] if is_sequence else y
-
-
 def _lower_for_cpu(context: mlir.LoweringRuleContext, *operands: Any, **options: Any) -> Any:
     """Lowers to the native kernel if it can be used, and else to a sum of shifted inputs."""
-    arrays: list[Any] = [*context.avals_in, *context.avals_out]
-    is_native = (
-        can_call_kernels(context)
-        and len(options["window_strides"]) <= _NATIVE_AXES
-        and all(array.size for array in arrays)
-        and calls.register()
-    )
+    arrays = [*context.avals_in, *context.avals_out]
+    is_native = can_call_native(context) and cpu.supports(arrays, options)
 
     def as_sum(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
         # Fused with the padding, whatever computes `x` would run element by element.
-        return _add_shifted(jax.lax.optimization_barrier(x), kernel, options)
+        return xla.convolve(jax.lax.optimization_barrier(x), kernel, options)
 
-    form = functools.partial(_with_channels_last, _call_kernel if is_native else as_sum)
+    form = functools.partial(_with_channels_last, cpu.convolve if is_native else as_sum)
     return mlir.lower_fun(form, multiple_results=False)(context, *operands, **options)
 
 
@@ -228,7 +156,7 @@ def _transpose(cotangent: Any, x: Any, kernel: Any, **options: Any) -> tuple[Any
     cotangent = ad.instantiate_zeros(cotangent)
     is_for_input = ad.is_undefined_primal(x)
     in_xla = functools.partial(_in_xla, **options)
-    as_sum = functools.partial(_with_channels_last, _add_shifted, **options)
+    as_sum = functools.partial(_with_channels_last, xla.convolve, **options)
 
     def transpose(form: Callable[..., jax.Array], cotangent: jax.Array) -> jax.Array:
         """Returns the requested gradient, which JAX derives from the implementation `form`."""

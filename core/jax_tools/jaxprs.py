@@ -1,7 +1,7 @@
 """A jaxpr interpreter loop, and helpers that hide the differences between JAX versions.
 
-Two primitives are gossamer's own. `KERNEL_CHOICE` holds two jaxprs that compute the same, "native"
-with a C++ kernel and "plain" in XLA, and picks one at lowering. `DERIVATIVE_OF` returns its first
+Two primitives are gossamer's own. `KERNEL_CHOICE` holds two jaxprs that compute the same, "cpu"
+with a C++ kernel and "xla" without, and picks one at lowering. `DERIVATIVE_OF` returns its first
 operands, and attaches a custom derivative to them. A diagnostic that is `optional` returns the
 given fallback if JAX's internals have changed.
 """
@@ -30,7 +30,7 @@ DERIVATIVE_OF = "derivative_of"  # the primitive of `lasting_derivatives`
 CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP, DERIVATIVE_OF}
 # Their names for that jaxpr.
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
-KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
+KERNEL_CHOICE = "kernel_choice"  # the primitive of `kernels.choice`
 # The scope of a call whose custom derivative equals that of its body. As the default of a choice by
 # platform, it also computes the same as the other branches. Those and the rule are only faster.
 REFERENCE = "reference_implementation"
@@ -164,7 +164,7 @@ def called_jaxpr(equation: JaxprEqn) -> Any:
     # A C++ kernel is opaque, so the equivalent XLA branch serves as the body. A choice that
     # declares its batch axes ("batch") needs no analysis, and counts as a single operation.
     if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
-        return equation.params["plain"]
+        return equation.params["xla"]
     # This primitive only attaches a derivative, and returns its first operands.
     if equation.primitive.name == DERIVATIVE_OF:
         return identity_jaxpr(equation)

@@ -10,7 +10,7 @@ its weight and the bits of both operands, which `audit` finds in the jaxpr.
 
 "Codes" are quantized integer values. A "product" is a matmul, its "rows" are the examples or
 tokens, and "numbers" are dequantized floats. `PackedCodes` are codes in the layout of the native
-(C++) CPU kernel, which `PackedCodes.project` calls. `lasting_jvp` and `lasting_vjp` are
+(C++) CPU kernel, see `kernels.matmul.packed`. `lasting_jvp` and `lasting_vjp` are
 `jax.custom_jvp` and `jax.custom_vjp` with rules that also hold in second derivatives through a
 scan.
 """
@@ -26,8 +26,8 @@ import jax.numpy as jnp
 from jax.tree_util import Partial
 
 from ..jax_tools.lasting_derivatives import lasting_jvp, lasting_vjp
-from ..kernels.cpp import library
 from ..kernels.integers import exact_sums
+from ..kernels.matmul import packed
 from ..kernels.matmul.layout import PackedCodes
 from .precision import in_model_dtype
 
@@ -249,7 +249,7 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
         return sums * _expand_to_rank(weight.scale.reshape(-1), sums.ndim)
 
     codes = cast(PackedCodes, weight.codes)
-    return codes.project(x, weight.scale, library.FLOAT_INPUTS, Partial(fallback, weight))
+    return packed.multiply_floats(x, codes, weight.scale, Partial(fallback, weight))
 
 
 @_packed_product.defjvp
@@ -331,7 +331,7 @@ def _native_groupwise_matmul(
         return _groupwise_matmul(unscaled_x, weight, groups, integer_matmul)
 
     codes = cast(PackedCodes, weight.codes)
-    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, Partial(fallback, weight))
+    sums = packed.multiply_codes(x.codes, codes, weight.scale, Partial(fallback, weight))
     return sums * _expand_to_rank(x.scale, sums.ndim)
 
 
@@ -354,7 +354,7 @@ def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w
     The result is exact, except that float32 rounds sums beyond 2^24 once, as can occur at 8 bits.
     """
     if isinstance(w, PackedCodes):
-        return w.exact_sums(x, max_abs_x, max_abs_w)
+        return packed.exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
     return exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
 

@@ -1,7 +1,7 @@
 """Unidirectional and bidirectional LSTM layers over padded batches.
 
 The input projection ``x W_x + b`` is one matmul for all frames and directions, outside the
-recurrence (`core.layers.recurrence`); CPU training uses a native kernel (`native_recurrence`).
+recurrence (`core.layers.recurrence`).
 
 Inputs, weights and hidden states are each a `Tensor`: a float array, or `Quantized` integers
 (*codes*) with a scale. The `policy` chooses the quantizer of each weight and of each *site*, an
@@ -14,7 +14,6 @@ References:
     weights).
 """
 
-import functools
 from collections.abc import Callable
 
 import flax.linen as nn
@@ -22,17 +21,10 @@ import jax
 import jax.numpy as jnp
 from jax.typing import DTypeLike
 
-from ...core.jax_tools import varying
 from ...core.kernels.matmul.layout import PackedCodes
-from ...core.layers import native_recurrence
 from ...core.layers.mixed_precision import add_bias, cast, multiply, widen
-from ...core.layers.recurrence import (
-    LSTMState,
-    flip_second,
-    lstm_scan,
-    output_dtype,
-    quantize_frames,
-)
+from ...core.layers.recurrence import LSTMState, run_lstm
+from ...core.layers.recurrent_quantization import quantize_frames
 from ...core.quantization.in_layers.sites import (
     calibrate_site,
     check_weight,
@@ -109,15 +101,17 @@ class LSTM(nn.Module):
         quantizer, clips = site_quantizer(self, self.policy, "hidden", state[0])
         name = site_name(self, "recurrent")
         lengths = jnp.sum(paddings == 0, axis=1, dtype=jnp.int32)
-        # Under `shard_map`, a scan's operands must be typed as varying over the same mesh axes.
-        operands = varying.alike(projected, recurrent, lengths, state, clips)
-        scan = functools.partial(_scan, quantizer=quantizer, dtype=self.dtype, name=name)
-        # The native kernel is for training on a CPU, and supports only some dtypes and quantizers.
-        if deterministic or not native_recurrence.suits(recurrent, state, clips, quantizer):
-            hidden, last = scan(*operands)
-        else:
-            native = functools.partial(_run_natively, quantizer=quantizer)
-            hidden, last = jax.lax.platform_dependent(*operands, cpu=native, default=scan)
+        hidden, last = run_lstm(
+            projected,
+            recurrent,
+            lengths,
+            state,
+            clips,
+            quantizer,
+            name=name,
+            dtype=self.dtype,
+            is_training=not deterministic,
+        )
         # A quantizer expects one step's state [directions, batch, size]. Here each frame of each
         # recording is such a step, with a batch of 1.
         frames = hidden.reshape(-1, self.directions, 1, self.size)
@@ -187,29 +181,6 @@ def _project(inputs: Tensor, kernel: Tensor, dtype: DTypeLike | None, name: str)
         joined = joined.replace(joined.codes, side_by_side(scale))
     product = multiply(inputs, joined, dtype, name=name)
     return product.reshape(*inputs.shape[:2], directions, num_columns)
-
-
-def _run_natively(projected, recurrent, lengths, state, clips, *, quantizer):
-    """Returns what `_scan` does, from the CPU's kernel, which computes in float32."""
-    hidden, last_state = native_recurrence.run(
-        widen(projected), recurrent, lengths, state, clips, quantizer
-    )
-    return hidden.astype(output_dtype(projected, state, quantizer)), last_state
-
-
-def _scan(projected, recurrent, lengths, state, clips, *, quantizer, dtype, name):
-    """Returns the hidden states ``[batch, time, directions, size]`` and the last state.
-
-    `projected` is ``x W_x + b``, ``[batch, time, directions, 4 size]``. The second direction runs
-    backward: `flip_second` reverses its first `lengths` frames before `lstm_scan`, and again after
-    it. `quantizer` and `clips` are the hidden state's; `name` is the path of `recurrent`.
-    """
-    flipped = flip_second(projected, lengths)
-    time_major = jnp.moveaxis(flipped, 0, 2)  # [time, directions, batch, 4 size]
-    recurrent = cast(recurrent, dtype)
-    hidden, last_state = lstm_scan(time_major, recurrent, state, clips, quantizer, name)
-    batch_major = jnp.moveaxis(hidden, 2, 0)  # [batch, time, directions, size]
-    return flip_second(batch_major, lengths), last_state
 
 
 def _quantize_outputs(

@@ -47,6 +47,11 @@ class Rounding(NamedTuple):
     has_codes: bool = False  # the inputs are whole numbers from -128 to 127, and stay as they are
 
 
+def supports(x: jax.Array, scale: jax.Array) -> bool:
+    """Whether the kernel is available, and takes the dtypes of these inputs and scales."""
+    return calls.register() and x.dtype == scale.dtype == jnp.float32
+
+
 def convolve(
     x: jax.Array,
     codes: PackedCodes,

@@ -1,9 +1,9 @@
 """Products of few rows on a GPU or TPU, by a Pallas kernel that reads the weights packed.
 
 With few rows, a product takes as long as reading its matrix, and XLA would first write the matrix
-unpacked. The choice between kernel and XLA is a primitive, so it is made only when a program is
-compiled for such a device. Then the rows that `vmap` has added and the number of devices are
-known, and programs for a CPU neither import Pallas nor trace a kernel.
+unpacked. The product is a primitive, whose form is traced only when a program is compiled for such
+a device. Then the rows that `vmap` has added and the number of devices are known, and programs for
+a CPU neither import Pallas nor trace a kernel.
 
 In a loop of training, as over the frames of an LSTM, the matrix has been unpacked beforehand, and a
 product takes as long as its launches. There a GPU's kernel only rounds the rows, and XLA multiplies
@@ -13,7 +13,6 @@ unpacked matrix holds floats, which replace the packed one and its scales.
 
 import functools
 import math
-import os
 from collections.abc import Callable
 from typing import Any
 
@@ -22,9 +21,9 @@ import jax.numpy as jnp
 from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
-from ...jax_tools.jaxprs import is_for_export
+from ..choice import can_call_pallas
 from ..cpp.library import MAX_INPUTS
-from ..integers import exact_sums, skip_nan_search
+from . import xla
 from .layout import GROUP, PackedCodes, PackedWithCopy
 from .operands import Format, Operands, Product, Rounding, Source
 from .smoothing import Smoothing
@@ -49,8 +48,8 @@ def branches(
     rotation: int,
     rounding: Rounding,
     source: Source | None = None,
-) -> dict[str, Callable[[], jax.Array]]:
-    """Builds the branches of `platform_dependent` for `x` ``[rows, in]`` times a packed matrix.
+) -> dict[str, Callable[[jax.Array], jax.Array]]:
+    """Builds the branches of `choose` for `x` ``[rows, in]`` times a packed matrix.
 
     A branch smooths, rotates and rounds the rows first, and has no derivative. There are none if no
     kernel takes these operands. `scale` ``[groups, out]`` is the matrix's, and `source` the stack
@@ -75,63 +74,24 @@ def branches(
     else:
         return {}
 
-    def accelerated() -> jax.Array:
-        arrays, tree = jax.tree.flatten(operands if source is None else _in_stack(operands, source))
+    def accelerated(x: jax.Array) -> jax.Array:
+        given = operands._replace(x=x)
+        arrays, tree = jax.tree.flatten(given if source is None else _in_stack(given, source))
         return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
 
     return dict.fromkeys(platforms, accelerated)
 
 
-def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
-    """Computes in XLA what the kernels do: the products ``[matrices, rows, out]``."""
-    codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
-    if (floats := _find_floats(operands)) is not None:
-        return multiply_codes_by_floats(codes, row_scales, floats)
-    weights = _take_matrices(operands, format).unpack_for_product(codes)
-    multiply = functools.partial(exact_sums, w=weights, max_abs_x=127, max_abs_w=128)
-    return skip_nan_search(multiply, codes) * (row_scales * operands.scale)
-
-
 def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:
-    """Computes the same products in two launches: a GPU's kernel rounds, and XLA multiplies."""
+    """Computes `xla.multiply_unpacked` in two launches: a GPU's kernel rounds, and XLA multiplies."""
     from . import gpu
 
     codes, row_scales = gpu.round_rows(operands.x, operands.smoothing, format.rotation)
-    if (floats := _find_floats(operands)) is not None:
-        return multiply_codes_by_floats(codes, row_scales, floats)
-    weights = _take_matrices(operands, format).unpack()
+    if (floats := xla.find_floats(operands)) is not None:
+        return xla.multiply_codes_by_floats(codes, row_scales, floats)
+    weights = xla.take_matrices(operands, format).unpack()
     sums = jnp.matmul(codes, weights, preferred_element_type=jnp.int32)  # see `MAX_INPUTS`
     return sums.astype(jnp.float32) * (row_scales * operands.scale)
-
-
-def multiply_codes_by_floats(
-    codes: jax.Array, row_scales: jax.Array, floats: jax.Array
-) -> jax.Array:
-    """Multiplies quantized rows by a float matrix; their 8 bits are exact in bfloat16 too."""
-    sums = jnp.matmul(codes.astype(floats.dtype), floats, preferred_element_type=row_scales.dtype)
-    return sums * row_scales
-
-
-def _find_floats(operands: Operands) -> jax.Array | None:
-    """Returns the unpacked matrices if they are floats, which differ from the packed ones."""
-    unpacked = operands.unpacked
-    is_float = unpacked is not None and jnp.issubdtype(unpacked.dtype, jnp.floating)
-    return unpacked if is_float else None
-
-
-def multiply_by_sums(operands: Operands, format: Format) -> jax.Array:
-    """Computes the same products as sums, into which a GPU's compiler fuses the unpacking."""
-    codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
-    weights = _take_matrices(operands, format).unpack_in_order().astype(jnp.int32)
-    matrices, _, groups, lines, *_ = weights.shape
-
-    def multiply_row(row: jax.Array) -> jax.Array:
-        terms = row.astype(jnp.int32).reshape(matrices, 1, groups, lines, 1, 1, 4) * weights
-        return terms.sum((2, 3, 6)).reshape(matrices, -1)[:, : operands.scale.shape[-1]]
-
-    sums = jnp.stack([multiply_row(row) for row in jnp.unstack(codes, axis=1)], axis=1)
-    flaws = 0 * codes.sum(-1, keepdims=True)  # integers have no NaN
-    return (sums + flaws) * (row_scales * operands.scale)
 
 
 def multiply_in_passes(kernel: Product, operands: Operands, format: Format) -> jax.Array:
@@ -147,14 +107,6 @@ def _divide_rows(rows: int) -> tuple[int, int]:
     """Returns the number of passes and the rows of each; one shape needs only one check."""
     passes = math.ceil(rows / MAX_ROWS)
     return passes, math.ceil(rows / passes)
-
-
-def _take_matrices(operands: Operands, format: Format) -> PackedCodes:
-    """Returns the matrix of each product, ``[matrices, in, out]``."""
-    operands = operands.picked()
-    (matrices, _, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
-    codes = PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
-    return codes if operands.unpacked is None else codes.with_copy(operands.unpacked)
 
 
 def _in_stack(operands: Operands, source: Source) -> Operands:
@@ -182,7 +134,7 @@ def _check_of(platform: str, product: Product | None = None) -> Callable[[Operan
 
     By default, the product is the platform's kernel.
     """
-    from ..check import DeviceCheck
+    from .check import DeviceCheck
 
     try:
         device = jax.local_devices(backend=platform)[0]
@@ -191,34 +143,28 @@ def _check_of(platform: str, product: Product | None = None) -> Callable[[Operan
     if platform == "cuda" and float(device.compute_capability) < _MIN_CAPABILITY:
         return lambda *_: False
     product = product or functools.partial(_by_kernel, platform)
-    return DeviceCheck(product, multiply_unpacked, device).passes
+    return DeviceCheck(product, xla.multiply_unpacked, device).passes
 
 
 def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
     """Compiles the primitive for a GPU or TPU."""
-    devices: Any = context.module_context.axis_context
-    is_on_one_device = getattr(devices, "num_devices", None) == 1
-    manual_axes = getattr(devices, "manual_axes", None)
-    is_manual = bool(manual_axes) and manual_axes == {*devices.mesh.axis_names}
-    is_local = is_on_one_device or is_manual
-    is_exported = is_for_export(context)  # for a device that cannot be checked
-    may_use_kernel = os.environ.get("GOSSAMER_PALLAS") != "0" and not is_exported
 
-    def choose(operands: Operands, format: Format) -> jax.Array:
+    def multiply(operands: Operands, format: Format) -> jax.Array:
         packed = operands._replace(unpacked=None)
         is_in_loop = operands.unpacked is not None and platform == "cuda"
-        if may_use_kernel and is_in_loop and is_local and _suits_rounding(packed, format):
+        may_round = is_in_loop and can_call_pallas(context, on_shards=True)
+        if may_round and _suits_rounding(packed, format):
             return multiply_after_kernel(operands, format)
-        if _find_floats(operands) is not None:
-            return multiply_unpacked(operands, format)
-        if may_use_kernel and is_on_one_device and _suits(platform, packed, format):
+        if xla.find_floats(operands) is not None:
+            return xla.multiply_unpacked(operands, format)
+        if can_call_pallas(context) and _suits(platform, packed, format):
             return multiply_in_passes(functools.partial(_by_kernel, platform), packed, format)
         rows = operands.x.shape[1]
         if platform == "cuda" and isinstance(rows, int) and 0 < rows <= _MAX_SUMMED_ROWS:
-            return multiply_by_sums(operands, format)
-        return multiply_unpacked(operands, format)
+            return xla.multiply_by_sums(operands, format)
+        return xla.multiply_unpacked(operands, format)
 
-    lower = mlir.lower_fun(functools.partial(_apply, choose), multiple_results=False)
+    lower = mlir.lower_fun(functools.partial(_apply, multiply), multiple_results=False)
     return lower(context, *values, **options)
 
 
@@ -290,7 +236,7 @@ def _batch(arrays: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
 
 
 _product = Primitive("few_rows_product")
-_product.def_impl(functools.partial(_apply, multiply_unpacked))
+_product.def_impl(functools.partial(_apply, xla.multiply_unpacked))
 _product.def_abstract_eval(_result_type)
 batching.primitive_batchers[_product] = _batch
 mlir.register_lowering(_product, functools.partial(_lower, "cuda"), platform="cuda")

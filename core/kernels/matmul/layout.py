@@ -1,35 +1,22 @@
-"""Weights that stay packed in JAX programs, and are multiplied by native kernels on a CPU.
+"""The layout of weights that stay packed in JAX programs, and their unpacking in XLA.
 
-On other platforms, without the kernels, and where `kernels.choice` rules them out, they are
-unpacked for XLA's product, which gives the same sums; `few_rows` spares GPUs and TPUs that. The
-choice is made when a program is compiled for a platform.
-
-"Codes" are quantized integer values. A native kernel is a C++ routine that is called through the
-FFI. In its layout, the outputs of a matrix are split into "blocks" of 16 (`WIDE`) at 8 bits, or 32
-at 4 bits. A block is stored as "lines" of 64 bytes, each with 4 consecutive inputs for 16 outputs.
-At 4 bits, the low and the high nibbles are the two "halves" of a block's outputs. A "step" is an
-integer multiplier of the codes, shared by a group of 32 inputs. A "product" is a matmul, and its
-"rows" are the examples or tokens.
+The outputs of a matrix are split into "blocks" of 16 (`WIDE`) at 8 bits, or of 32 at 4 bits. A
+block is stored as "lines" of 64 bytes, each with 4 consecutive inputs for 16 outputs. At 4 bits,
+the low and the high nibbles are the two "halves" of a block's outputs. A "step" is an integer
+multiplier of the codes, shared by a group of 32 inputs.
 """
 
-import functools
-import math
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.tree_util import Partial
 from jax.typing import DTypeLike
 
 from ...jax_tools.accelerators import unfused
-from ..choice import native_on_cpu
-from ..cpp import calls, library
-from ..cpp.library import MAX_INPUTS, WIDE
-from ..integers import exact_sums
-from .smoothing import Smoothing, switch_kernel
+from ..cpp import library
+from ..cpp.library import WIDE
 
 GROUP = 32  # inputs that share a step
 
@@ -180,90 +167,6 @@ class PackedCodes:
 
         return jax.lax.platform_dependent(cuda=by_bytes, default=lambda: self.astype(jnp.int8))
 
-    def multiply(self, x: jax.Array, longest: int) -> jax.Array:
-        """The product x W of codes, ``[..., rows, out]`` float32: exact sums, rounded once.
-
-        `x` is ``[..., rows, in]`` or ``[in]``, integers that span at most 255; `longest` is
-        ignored.
-        """
-        del longest
-        return self.exact_sums(x, max_abs_x=255, max_abs_w=128)
-
-    def exact_sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
-        """Computes x W for integers `x` ``[..., in]`` exactly, and returns it as float32.
-
-        `max_abs_x` and `max_abs_w` bound the magnitudes of both operands, so that the fallback in
-        XLA can keep its sums from overflowing. A stack multiplies ``x[i]`` by its matrix i.
-        """
-        if self.ndim > 2:
-            per_matrix = [
-                self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])
-            ]
-            return jnp.stack(per_matrix)
-
-        def in_xla(codes: PackedCodes, x: jax.Array) -> jax.Array:
-            unpacked = codes.unpack_for_product(x)
-            return exact_sums(x, unpacked, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
-
-        # No scale, and `CODE_INPUTS` tells the kernel that `x` holds quantized values already.
-        return self.project(x, None, library.CODE_INPUTS, Partial(in_xla, self))
-
-    def project(
-        self,
-        x: jax.Array,
-        scale: jax.Array | None,
-        kind: int,
-        plain: Partial,
-        smoothing: Smoothing | None = None,
-        rotation: int = 1,
-        stepped_bits: int = 0,
-        **branches: Callable[[], jax.Array],
-    ) -> jax.Array:
-        """Multiplies `x` ``[..., in]`` by one matrix in the native kernel, or else by ``plain(x)``.
-
-        Args:
-            x: the inputs.
-            scale: the weight's scales, broadcastable to ``[groups, out]``; None for unscaled sums.
-            kind: `library.FLOAT_INPUTS` uses `x` as it is, `ROUNDED_INPUTS` quantizes it first, and
-                `CODE_INPUTS` means that it holds quantized values already. See calls.h.
-            plain: computes the same result in XLA, wherever the kernel cannot run.
-            smoothing: factors ``[in]`` by which the kernel multiplies the inputs.
-            rotation: the block size of the Hadamard transform that follows the smoothing.
-            stepped_bits: 2 to 4 quantizes the inputs to that width, with a step for each group.
-            **branches: the same matmul for other platforms, by their names, such as ``cuda``.
-        """
-        inputs, outputs = self.shape
-        if x.shape[-1] != inputs:
-            raise ValueError(
-                f"`x` must have {inputs} features on its last axis, got shape {x.shape}."
-            )
-        # The kernel reads four inputs at a time, so each group that shares a scale needs a multiple
-        # of four. It has no float64, and beyond `MAX_INPUTS` its int32 sums could overflow.
-        groups = 1 if scale is None or scale.ndim < 2 else len(scale)
-        groups_fit = groups == 1 or inputs % (4 * groups) == 0
-        has_float64 = x.dtype == jnp.float64 or (scale is not None and scale.dtype == jnp.float64)
-        fits_kernel = groups_fit and not has_float64 and bool(x.size) and inputs <= MAX_INPUTS
-        is_kernel_available = calls.register()
-        if not (is_kernel_available and fits_kernel):
-            in_xla = functools.partial(plain, x)
-            return jax.lax.platform_dependent(**branches, default=in_xla) if branches else in_xla()
-
-        def native(codes: PackedCodes, scale: Any, smoothing: Any, x: jax.Array) -> jax.Array:
-            """Flattens `x` to rows, and multiplies them in the native kernel."""
-            absent = np.zeros(0, np.float32)  # the kernel takes an empty array for none
-            weight = (
-                codes.lines,
-                absent.astype(np.int8) if codes.steps is None else codes.steps,
-                absent if scale is None else jnp.broadcast_to(scale, (groups, outputs)),
-                absent if smoothing is None else smoothing,
-            )
-            rows = x.reshape(-1, inputs).astype(jnp.float32)
-            y = _call(outputs, codes.bits, kind, rotation, stepped_bits)(rows, weight)
-            return y.reshape(*x.shape[:-1], outputs)
-
-        in_kernel = Partial(native, self, scale, smoothing)
-        return native_on_cpu(in_kernel, plain, x, batch_rank=x.ndim - 1, **branches)
-
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """Unpacks ``W[matrices, :, columns]`` to int8 ``[..., in]``; the rest stays packed.
 
@@ -327,46 +230,3 @@ class PackedWithCopy(PackedCodes):
 
 
 _lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
-
-
-@functools.cache
-def _call(
-    outputs: int, bits: int, kind: int, rotation: int, stepped_bits: int
-) -> Callable[..., jax.Array]:
-    """Returns the FFI matmul ``(x [rows, in], weight) -> [rows, outputs]``, with a `vmap` rule.
-
-    `weight` is the tuple of lines, steps, scales and smoothing factors. The other arguments are
-    static options of the kernel; see `PackedCodes.project`.
-    """
-    options = {"bits": bits, "kind": kind, "stepped_bits": stepped_bits}
-
-    @jax.custom_batching.custom_vmap
-    def multiply(x: jax.Array, weight: tuple[Any, ...]) -> jax.Array:
-        result = jax.ShapeDtypeStruct((x.shape[0], outputs), x.dtype)
-        call = jax.ffi.ffi_call(calls.MULTIPLY, result)
-        *arrays, smoothing = weight
-
-        def kernel(factors: jax.Array, rotation: int) -> jax.Array:
-            attributes = jax.tree.map(np.int32, options | {"rotation": rotation})
-            return call(x, *arrays, factors, **attributes)
-
-        return switch_kernel(kernel, smoothing, rotation)
-
-    @multiply.def_vmap
-    def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[Any, ...]):
-        """The `vmap` rule: returns the result, and True since its first axis is mapped."""
-        _, is_weight_batched = batched  # a flag for each array of `weight`
-        if not any(jax.tree.leaves(is_weight_batched)):  # The mapped axis is just more rows.
-            rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
-            return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
-
-        # Each example has its own weight, so the kernel runs once for each.
-        def multiply_one(index: jax.Array) -> jax.Array:
-            def take(array: jax.Array, is_batched: bool) -> jax.Array:
-                return array[index] if is_batched else array
-
-            return multiply(*jax.tree.map(take, [x, weight], list(batched)))
-
-        return jax.lax.map(multiply_one, jnp.arange(size)), True
-
-    return multiply

@@ -26,9 +26,9 @@ from jax.lax import ConvDimensionNumbers
 from jax.tree_util import Partial
 
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ...kernels.choice import native_on_cpu
+from ...kernels.choice import choose
 from ...kernels.convolution import cpu as convolution
-from ...kernels.cpp import calls, library
+from ...kernels.cpp import library
 from ...kernels.matmul.layout import GROUP, PackedCodes
 from ...kernels.matmul.smoothing import Smoothing, factors_of, split, with_factors
 from ..granularity import TENSOR
@@ -231,11 +231,10 @@ def _convolve(
     del numbers
     # The inputs have a single scale, so it folds into the scales of the outputs.
     x, codes = inputs.codes, codes.replace(codes.codes, inputs.scale * codes.scale)
-    plain = Partial(functools.partial(_convolve_in_xla, plan), codes, smoothing)
-    if not calls.register() or x.dtype != jnp.float32 or codes.scale.dtype != jnp.float32:
-        return plain(x)
-    native = Partial(functools.partial(_convolve_in_kernel, plan), codes, smoothing)
-    return native_on_cpu(native, plain, x, batch_rank=1)
+    in_xla = Partial(functools.partial(_convolve_in_xla, plan), codes, smoothing)
+    in_kernel = Partial(functools.partial(_convolve_in_kernel, plan), codes, smoothing)
+    has_kernel = convolution.supports(x, codes.scale)
+    return choose(x, xla=in_xla, cpu=in_kernel if has_kernel else None, batch_rank=1)
 
 
 @_convolve.defjvp

@@ -43,7 +43,7 @@ from ...jax_tools.jaxprs import WEIGHT_BASIS
 from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import integers
 from ...kernels.cpp import library
-from ...kernels.matmul import few_rows
+from ...kernels.matmul import packed
 from ...kernels.matmul.layout import GROUP, PackedCodes
 from ...kernels.matmul.operands import Source
 from ...kernels.matmul.smoothing import Smoothing, factors_of, split, with_factors
@@ -385,15 +385,15 @@ def _multiply_rotated_floats(
     rotation: int, x: jax.Array, floats: jax.Array, weight: Quantized, smoothing: Smoothing | None
 ) -> jax.Array:
     """Quantizes `x` ``[rows, in]``, and multiplies it by `floats` in the basis of `weight`."""
-
-    def in_xla() -> jax.Array:
-        return few_rows.multiply_codes_by_floats(*round_inputs(x, smoothing, rotation), floats)
-
-    branches = {}
-    if isinstance(weight.codes, PackedCodes) and floats.shape == weight.shape:
-        copied = weight.codes.with_copy(floats)
-        branches = few_rows.branches(x, copied, weight.scale, smoothing, rotation, round_inputs)
-    return jax.lax.platform_dependent(**branches, default=in_xla)
+    return packed.round_and_multiply_floats(
+        x,
+        floats,
+        weight.codes,
+        weight.scale,
+        smoothing=smoothing,
+        rotation=rotation,
+        rounding=round_inputs,
+    )
 
 
 def fake_quantize_inputs(
@@ -723,17 +723,16 @@ def _deployed(
             lambda codes: unmarked_matmul(rows.replace(codes), weight), rows.codes
         )
 
-    codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
-    branches = {}
-    if quantizer == BY_ROW:
-        source = matrix.source
-        # Kernels for GPUs and TPUs, by platform, for matmuls with few rows.
-        branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
-    stepped_bits = count_stepped_bits(quantizer)
-    fallback = Partial(matmul_in_xla, weight, smoothing)
-    # `ROUNDED_INPUTS` tells the CPU kernel to smooth, rotate and quantize `x` itself.
-    return codes.project(
-        x, scale, library.ROUNDED_INPUTS, fallback, smoothing, rotation, stepped_bits, **branches
+    return packed.round_and_multiply(
+        x,
+        cast(PackedCodes, weight.codes),
+        weight.scale,
+        Partial(matmul_in_xla, weight, matrix.smoothing),
+        smoothing=matrix.smoothing,
+        rotation=rotation,
+        stepped_bits=count_stepped_bits(quantizer),
+        rounding=round_inputs if quantizer == BY_ROW else None,
+        source=matrix.source,
     )
 
 

@@ -17,7 +17,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn, Literal
 
-from ...kernels.cpp import calls, library
+from ...kernels.cpp import library
+from ...kernels.layer_norm.cpu import normalize
 from .._tracing.cpu_rewrites.inlining import FlatProgram, drop_unused
 from .._tracing.cpu_rewrites.labels import Producers
 from .cpu_equations import list_equations
@@ -55,11 +56,6 @@ def _exported_layer_norm(
     centered = x - x.mean(-1, keepdims=True)
     variance = jnp.mean(centered**2, -1, keepdims=True)
     return centered / jnp.sqrt(variance + epsilon) * scale + bias
-
-
-def _native_layer_norm(x: jax.Array, *parameters: jax.Array) -> jax.Array:
-    rows = x.reshape(-1, x.shape[-1])
-    return jax.ffi.ffi_call(calls.LAYER_NORM, rows)(rows, *parameters).reshape(x.shape)
 
 
 ACTIVATIONS = {
@@ -101,7 +97,7 @@ def _recognize(equation: JaxprEqn, producers: Producers) -> Step | None:
         if arguments := _match(pattern, result, producers):
             # A layer norm has its own kernel. An activation stays the same function, which
             # `fuse_epilogues` can then merge into the matmul before it.
-            function = _native_layer_norm if idiom in _LAYER_NORMS else idiom
+            function = normalize if idiom in _LAYER_NORMS else idiom
             return Step(function, arguments, [result])
     return None
 

@@ -25,7 +25,7 @@ import numpy as np
 
 from ....core.jax_tools import varying
 from ....core.jax_tools.accelerators import precise
-from ....core.kernels.choice import native_on_cpu
+from ....core.kernels.choice import choose
 from ...units import BOLTZMANN
 from ..samplers.sampler import direction_in_field, dot, three_uniforms, threefry, words
 from . import _native
@@ -58,7 +58,7 @@ def run(
         spins, inner = state
         outer = _outer_field(tables, spins, jax.random.fold_in(key, 1), beta)
         operands = spins, words(key), beta, outer
-        spins, change = native_on_cpu(native, plain, *operands) if native else plain(*operands)
+        spins, change = choose(*operands, xla=plain, cpu=native)
         inner += change  # which spares a pass over all bonds
         energies = (inner + _outer_energy(tables, spins)) / len(spins)
         amplitudes = jnp.einsum("mnc,ncs->ms", tables.modes, spins)  # [modes, states]

@@ -17,7 +17,8 @@ import gossamer
 from gossamer.core import depthwise
 from gossamer.core.gossip import gossip
 from gossamer.core.kernels.cpp import calls
-from gossamer.core.layers import attention, native_recurrence
+from gossamer.core.layers import attention
+from gossamer.core.layers.recurrence import run_lstm
 from gossamer.core.quantization import fixed, groups, matmul, max_abs, pack
 from gossamer.core.quantization._tracing.cpu_rewrites import recurrence
 
@@ -96,8 +97,8 @@ def lstm_training(quantizer):
 
         def run(projected, first):
             state = (first.swapaxes(0, 1),) * 2
-            hidden, last = native_recurrence.run(
-                projected, recurrent, lengths, state, {}, quantizer
+            hidden, last = run_lstm(
+                projected, recurrent, lengths, state, {}, quantizer, is_training=True
             )
             return hidden, (last[0] + last[1]).swapaxes(0, 1)
 

@@ -7,7 +7,8 @@ import numpy as np
 import pytest
 
 from gossamer.core.kernels.cpp import calls, library
-from gossamer.core.layers import native_recurrence
+from gossamer.core.layers.recurrence import run_lstm
+from gossamer.core.layers.recurrent_quantization import suits_kernel
 from gossamer.core.quantization import granularity, learned_clipping, quantizers
 from gossamer.core.quantization.policy import Policy, fake_quantize
 from gossamer.core.quantization.tensor import Quantized
@@ -74,10 +75,10 @@ def test_other_layers_are_left_to_xla():
     state = (jnp.zeros((2, 1, 2000)),) * 2
     weight = jax.ShapeDtypeStruct((2, 2000, 8000), jnp.float32)
     codes = Quantized(weight, jnp.zeros([]), 8, 128)
-    assert native_recurrence.suits(codes, state, {}, None)
-    assert not native_recurrence.suits(codes, state, {}, quantizers.fixed(8))
+    assert suits_kernel(codes, state, {}, None)
+    assert not suits_kernel(codes, state, {}, quantizers.fixed(8))
     half = jax.ShapeDtypeStruct(weight.shape, jnp.bfloat16)
-    assert not native_recurrence.suits(half, state, {}, None)
+    assert not suits_kernel(half, state, {}, None)
 
 
 @pytest.mark.release
@@ -104,4 +105,4 @@ def test_lengths_and_arrays_that_do_not_fit_are_refused(length, size):
     state = (jnp.zeros((2, 1, 2)),) * 2
     operands = jnp.zeros((1, 3, 2, 8)), jnp.zeros((2, size, 8)), jnp.array([length])
     with pytest.raises(Exception, match="do not fit each other"):
-        jax.block_until_ready(native_recurrence.run(*operands, state, {}, None))
+        jax.block_until_ready(run_lstm(*operands, state, {}, is_training=True))

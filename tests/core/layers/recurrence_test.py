@@ -4,7 +4,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.layers.recurrence import flip_second, lstm_scan, quantize_frames
+from gossamer.core.layers.recurrence import flip_second, lstm_scan
+from gossamer.core.layers.recurrent_quantization import quantize_frames
 from gossamer.core.quantization import granularity, learned_clipping, policy, quantizers
 from gossamer.core.quantization.tensor import Quantized, dequantize, matmul
 

@@ -30,7 +30,8 @@ from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
 from ....jax_tools.jaxprs import called_jaxpr, context_of, open_jaxpr
-from ....kernels.choice import native_on_cpu
+from ....kernels.attention import cpu
+from ....kernels.choice import choose
 from ....kernels.cpp import calls
 from ....onnx_graphs.guarded_softmax import is_guarded_softmax
 from . import gelu, labels
@@ -126,7 +127,7 @@ class AttentionStep:
 
         @jax.custom_jvp
         def attend(*arrays: Any) -> jax.Array:
-            return native_on_cpu(native, plain, *arrays)
+            return choose(*arrays, xla=plain, cpu=native)
 
         attend.defjvp(functools.partial(_jvp, plain), symbolic_zeros=True)
         return attend(*operands)
@@ -178,15 +179,9 @@ class _KernelCall:
         output_layout = (*axes, attention.value_labels)
         output_type = jax.ShapeDtypeStruct(tuple(map(labels.count, output_layout)), jnp.float32)
         query_axis = axes.index(query_labels) - len(output_layout)  # counted from the end
-        output = jax.ffi.ffi_call(calls.ATTENTION, output_type, vmap_method="expand_dims")(
-            query,
-            key,
-            value,
-            *terms,
-            query_axis=np.int32(query_axis),
-            key_axis=np.int32(key_axis),
-            value_axis=np.int32(value_axis),
-            is_shifted=attention.is_shifted,  # whether the softmax subtracts the maximum
+        sequence_axes = query_axis, key_axis, value_axis
+        output = cpu.attend_with_terms(
+            query, key, value, terms, sequence_axes, output_type, is_shifted=attention.is_shifted
         )
         # The function zeroes the weights of masked keys, so a query that sees none yields zeros.
         if attention.zeroes_hidden:

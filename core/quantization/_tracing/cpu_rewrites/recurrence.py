@@ -15,8 +15,8 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ....kernels.choice import native_on_cpu
-from ....kernels.cpp import calls
+from ....kernels.choice import choose
+from ....kernels.lstm import cpu
 from ....onnx_graphs._operators.recurrent import plain_lstm_frames
 
 # With AVX2 and 400 frames, the kernel takes 0.74 of the scan's time for 32 units, 0.83 for 64, as
@@ -47,10 +47,8 @@ def suits_kernel(equation: JaxprEqn) -> bool:
 def run(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequence[jax.Array]:
     """Computes `plain_lstm_frames`, on a CPU in the kernel."""
     operands = projected, recurrent, hidden, cell
-    # `register` is False if the native kernels are unavailable.
-    if not calls.register():
-        return plain_lstm_frames(*operands)
-    return native_on_cpu(_call_kernel, plain_lstm_frames, *operands)
+    in_kernel = _call_kernel if cpu.supports(*operands) else None
+    return choose(*operands, xla=plain_lstm_frames, cpu=in_kernel)
 
 
 @run.defjvp
@@ -70,21 +68,13 @@ def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequ
     Returns:
         The hidden states and the cell states of all frames, each ``[time, batch, size]``.
     """
-    (frames, batch, _), size = projected.shape, hidden.shape[-1]
+    time, batch, _ = projected.shape
     projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]  # [batch, time, 1, 4 size]
-    weights = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
-    lengths = jnp.full(batch, frames, jnp.int32)
-    empty = jnp.zeros(0, jnp.float32)  # for the scales and the hidden state's quantizer: all floats
-    # The kernel returns four arrays over all frames, of which the first has the hidden states and
-    # the third the cells, and then the last hidden state and cell.
-    per_frame, final = (batch, frames, 1, size), (1, batch, size)
-    shapes = (per_frame, per_frame, per_frame, projected.shape, final, final)
-    results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
-    kernel = jax.ffi.ffi_call(calls.LSTM_FORWARD, results, vmap_method="broadcast_all")
-    hiddens, _, cells, *_ = kernel(
-        lengths, projected, weights, empty, empty, hidden[None], cell[None]
-    )
-    return hiddens[:, :, 0].swapaxes(0, 1), cells[:, :, 0].swapaxes(0, 1)
+    matrices = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
+    lengths = jnp.full(batch, time, jnp.int32)
+    weights = cpu.Weights.of_floats(matrices)
+    frames, _ = cpu.forward(weights, lengths, projected, (hidden[None], cell[None]))
+    return frames.hidden[:, :, 0].swapaxes(0, 1), frames.cells[:, :, 0].swapaxes(0, 1)
 
 
 def _reorder_gates(x: jax.Array) -> jax.Array:

@@ -139,7 +139,7 @@ class Reader:
         # Of a choice between a native kernel and plain JAX, only the latter shows its matmuls.
         is_open_choice = name == KERNEL_CHOICE and tracker.opens_kernels
         if is_open_choice and weights.needs_matmul_inputs(operands):
-            return self.evaluate(equation.params["plain"], operands)
+            return self.evaluate(equation.params["xla"], operands)
         if name in _INLINED:
             _warn_if_quantized_twice(equation, operands)
             return self.evaluate(called_jaxpr(equation), operands)

@@ -8,7 +8,7 @@ import numpy as np
 import scipy.linalg
 from jax.experimental import pallas
 
-from gossamer.core.kernels.check import make_up_operands
+from gossamer.core.kernels.matmul.check import make_up_operands
 from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.kernels.matmul.operands import Format, Operands
 from gossamer.core.quantization._tracing.stored import round_inputs

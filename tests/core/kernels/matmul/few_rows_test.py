@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.kernels.cpp import calls
-from gossamer.core.kernels.matmul import few_rows
+from gossamer.core.kernels.matmul import few_rows, xla
 from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.quantization import deployed
 from gossamer.core.quantization import quantize as quantize_model
@@ -91,7 +91,7 @@ def test_a_gpu_divides_more_rows_among_calls_of_the_kernel(params, number, expec
 
     def kernel(platform, operands, format):
         seen.append(operands.x.shape[1])
-        return few_rows.multiply_unpacked(operands, format)
+        return xla.multiply_unpacked(operands, format)
 
     monkeypatch.setattr(few_rows, "_by_kernel", kernel)
     monkeypatch.setattr(few_rows, "_check_of", lambda platform: lambda *_: True)
@@ -161,12 +161,12 @@ def test_the_branch_of_a_gpu_keeps_a_training_loops_results(training_loop, monke
 
 
 def in_passes(operands, format):
-    return few_rows.multiply_in_passes(few_rows.multiply_unpacked, operands, format)
+    return few_rows.multiply_in_passes(xla.multiply_unpacked, operands, format)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("bits", "rotation"), [(4, 32), (8, 1)])
-@pytest.mark.parametrize(("way", "number"), [(few_rows.multiply_by_sums, 2), (in_passes, 35)])
+@pytest.mark.parametrize(("way", "number"), [(xla.multiply_by_sums, 2), (in_passes, 35)])
 def test_each_way_gives_the_product_of_numpy(way, number, bits, rotation):
     operands, format, expected = few_rows_cases.draw(2, number, 64, 40, bits, rotation)
     operands.x[0, 1, 5] = expected[0, 1] = np.nan

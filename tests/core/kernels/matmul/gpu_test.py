@@ -6,8 +6,8 @@ import jax
 import numpy as np
 import pytest
 
-from gossamer.core.kernels.check import make_up_operands
-from gossamer.core.kernels.matmul import few_rows, gpu
+from gossamer.core.kernels.matmul import few_rows, gpu, xla
+from gossamer.core.kernels.matmul.check import make_up_operands
 from gossamer.core.kernels.matmul.smoothing import SwitchedSmoothing
 
 from . import few_rows_cases as cases
@@ -60,9 +60,7 @@ def test_the_rounding_kernel_reads_each_matrixs_switch(multiply):
     np.testing.assert_array_equal(switched.smoothing.is_rotated, [[1], [0]])
     always = switched._replace(smoothing=switched.smoothing.factors)
     rotated, plain = (
-        jax.jit(few_rows.multiply_unpacked, static_argnums=1)(
-            always, format._replace(rotation=size)
-        )
+        jax.jit(xla.multiply_unpacked, static_argnums=1)(always, format._replace(rotation=size))
         for size in (128, 1)
     )
     np.testing.assert_array_equal(multiply(switched, format), [rotated[0], plain[1]])

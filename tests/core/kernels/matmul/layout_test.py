@@ -7,6 +7,7 @@ import pytest
 
 from gossamer.core.kernels.cpp import calls
 from gossamer.core.kernels.matmul.layout import PackedCodes
+from gossamer.core.kernels.matmul.packed import exact_sums
 from gossamer.core.quantization import matmul, pack
 from gossamer.core.quantization.tensor import Quantized, dequantize, select, take
 
@@ -105,7 +106,9 @@ def test_steps_multiply_their_groups():
     np.testing.assert_array_equal(packed.astype(jnp.int8), whole)
     np.testing.assert_array_equal(packed[1][jnp.array([40, 3])], whole[1, [40, 3]])
     x = rows(2, 3, 64, most=127).codes
-    np.testing.assert_array_equal(packed.multiply(x, 64), np.int64(x) @ whole)
+    np.testing.assert_array_equal(
+        exact_sums(x, packed, max_abs_x=255, max_abs_w=128), np.int64(x) @ whole
+    )
 
 
 @pytest.mark.slow
@@ -115,6 +118,6 @@ def test_arrays_that_do_not_fit_are_not_read():
     w = pack(weight(4, 8, 40))
     short = PackedCodes(w.codes.lines[:1], w.shape, 4)
     with pytest.raises(jax.errors.JaxRuntimeError, match="do not fit its shape"):
-        short.multiply(rows(3, 8).codes, 64).block_until_ready()
+        exact_sums(rows(3, 8).codes, short, max_abs_x=255, max_abs_w=128).block_until_ready()
     with pytest.raises(ValueError, match="`x` must have 8 features"):
         matmul(rows(3, 12), w)

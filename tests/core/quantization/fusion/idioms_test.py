@@ -7,6 +7,7 @@ import pytest
 from onnx.reference import ReferenceEvaluator
 
 from gossamer.core.kernels.cpp import calls
+from gossamer.core.kernels.layer_norm.cpu import normalize
 from gossamer.core.onnx_graphs import from_onnx
 from gossamer.core.quantization.fusion import idioms
 from gossamer.core.quantization.fusion.cpu_equations import list_equations
@@ -50,7 +51,7 @@ def test_an_export_for_an_older_opset_is_recognized(tmp_path):
 
     program = idioms.replace_idioms(list_equations(jax.make_jaxpr(apply)(params, x)))
     functions = [step.function for step in program.eqns if isinstance(step, idioms.Step)]
-    assert functions == [idioms._native_layer_norm, idioms._exported_gelu]
+    assert functions == [normalize, idioms._exported_gelu]
 
     (expected,) = ReferenceEvaluator(model).run(None, {"x": x})
     np.testing.assert_allclose(jax.jit(fuse(apply))(params, x), expected, rtol=1e-6, atol=1e-6)

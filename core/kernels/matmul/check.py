@@ -11,9 +11,9 @@ import jax
 import numpy as np
 import scipy.linalg
 
-from ..guards import user_warnings
-from .matmul.operands import Format, Operands, Product
-from .matmul.smoothing import SwitchedSmoothing
+from ...guards import user_warnings
+from .operands import Format, Operands, Product
+from .smoothing import SwitchedSmoothing
 
 _TOLERANCE = 1e-6  # relative: the sums are equal, and three products with scales are rounded
 

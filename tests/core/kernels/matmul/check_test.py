@@ -6,10 +6,10 @@ import jax
 import jax.numpy as jnp
 import pytest
 
-from gossamer.core.kernels.check import DeviceCheck
-from gossamer.core.kernels.matmul import few_rows, tpu
+from gossamer.core.kernels.matmul import tpu, xla
+from gossamer.core.kernels.matmul.check import DeviceCheck
 
-from .matmul import few_rows_cases as cases
+from . import few_rows_cases as cases
 
 KERNEL = functools.partial(tpu.multiply, interpret=True)
 
@@ -20,7 +20,7 @@ def shapes_and_format(rows):
 
 
 def check_of(kernel):
-    return DeviceCheck(kernel, few_rows.multiply_unpacked, jax.devices()[0])
+    return DeviceCheck(kernel, xla.multiply_unpacked, jax.devices()[0])
 
 
 @pytest.mark.release

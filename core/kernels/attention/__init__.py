@@ -1,0 +1,1 @@
+"""Scaled dot-product attention; `core.layers.attention` describes its arrays."""

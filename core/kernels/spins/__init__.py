@@ -1,0 +1,1 @@
+"""Monte Carlo sweeps of spins. The XLA form is the sampler of `physics.spins.crystals`."""
