@@ -83,7 +83,7 @@ def branches(
 
 
 def multiply_after_kernel(operands: Operands, format: Format) -> jax.Array:
-    """Computes `xla.multiply_unpacked` in two launches: a GPU's kernel rounds, and XLA multiplies."""
+    """Computes `xla.multiply_unpacked` in two launches: a GPU's kernel rounds, XLA multiplies."""
     from . import gpu
 
     codes, row_scales = gpu.round_rows(operands.x, operands.smoothing, format.rotation)
