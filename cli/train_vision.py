@@ -67,7 +67,7 @@ def main(words: list[str]) -> int:
 
 def _choose_defaults(chosen: Arguments) -> VisionConfig:
     """Chooses the defaults that suit a run's model and data."""
-    from ..vision import data, pretrained
+    from ..vision import pretrained, stored_sets
 
     defaults = VisionConfig()
     if chosen.network.pretrained is not None:
@@ -75,7 +75,7 @@ def _choose_defaults(chosen: Arguments) -> VisionConfig:
         network = dataclasses.replace(chosen.network, name=defaults.network.name)
         chosen = dataclasses.replace(chosen, network=network)
     options = defaults.data
-    if chosen.data.name in data.BUILT_IN:  # Their classes are known to survive both.
+    if chosen.data.name in stored_sets.BUILT_IN:  # Their classes are known to survive both.
         options = options.with_flips_and_crops()
     return dataclasses.replace(defaults, data=_augment_as_begun(options, _name_folder(chosen)))
 

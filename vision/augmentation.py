@@ -1,4 +1,4 @@
-"""Image augmentation on the host: shifts, flips, normalization and mixup.
+"""Image augmentation on the host: shifts, flips and mixup.
 
 Functions are pure; random ones take a NumPy generator.  Small images, those not larger than the
 network's, are shifted by a few pixels; larger ones may get a random crop, see `cropping`.
@@ -94,24 +94,6 @@ def apply_pillow(function: Callable[[Image.Image], Image.Image], image: np.ndarr
     # Pillow's images of floats have one channel.
     planes = map(Image.fromarray, np.moveaxis(image, -1, 0))
     return np.dstack([np.asarray(function(plane)) for plane in planes])
-
-
-def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...]) -> np.ndarray:
-    """Standardizes ``[..., channels]`` to float32; `mean` and `std` are of pixels in [0, 1]."""
-    white = 2**16 - 1 if images.dtype == np.uint16 else 255
-    factor = np.float32(1 / white) / np.asarray(std, np.float32)
-    offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
-    # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.
-    row = (*images.shape[-2:-1], 1)
-    factor, offset = np.tile(factor, row), np.tile(offset, row)
-    if images.ndim != 4 or images.shape[-1] != len(mean):
-        return images * factor - offset
-    # A batch goes image by image, each of which stays in the processor's cache meanwhile.
-    scaled = np.empty(images.shape, np.result_type(images, factor))
-    for image, result in zip(images, scaled, strict=True):
-        np.multiply(image, factor, out=result)
-        result -= offset
-    return scaled
 
 
 def mixup(

@@ -10,7 +10,7 @@ from ..core.guards import extras
 from ..core.training.readers import count_readers
 from . import loader
 from .config import Changes
-from .data import ImageData
+from .image_data import ImageData
 from .loader import Batch
 
 with extras.needed("datasets"):

@@ -28,7 +28,7 @@ from scipy.sparse import csgraph
 
 from . import augmentation, shared_details
 from .image_files import images
-from .image_files.deep_pixels import WHITE
+from .image_files.image_rules import WHITE
 
 Embed = Callable[[np.ndarray], np.ndarray]  # uint8 [images, size, size, 3] -> [images, channels]
 Classes = Mapping[str, Sequence[Path]]  # the files of each class

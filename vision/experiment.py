@@ -44,10 +44,12 @@ from . import (
 from .classifier import PACKED as PACKED
 from .classifier import Classifier, Score
 from .config import VisionConfig
-from .data import ImageData, for_scoring, names_folder, open_configured
+from .data import open_configured
+from .image_data import ImageData
 from .recipe import STATISTICS, Start
 from .run_data import digest
 from .stored_config import upgrade_config
+from .stored_sets import for_scoring, names_folder, split_as_run
 
 RESULT = "result.json"
 REPORT = "report.html"
@@ -143,7 +145,7 @@ def _open_images(
     if data is None:
         data = open_configured(replace(config.data, name=name))
     options = config.data
-    data = data.with_split_of(options).with_rules(options.image_rules, options.pixel_bits)
+    data = split_as_run(data, options).with_rules(options.image_rules, options.pixel_bits)
     if names_folder(options):
         run_data.tell(run_data.describe_classes(data))
     if embed is not None:
@@ -292,7 +294,7 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
         data_digest.tell(folder, digests)
         if data_digest.changes(folder, digests):  # New images may be copies, too.
             config = replace(config, data=replace(config.data, groups=None))
-    data = data.with_split_of(config.data)
+    data = split_as_run(data, config.data)
     classifier.check_classes(model, data)
     logits = classifier.compute_test_logits(model, data.test)
     score = classifier.score(logits, data.test.labels)

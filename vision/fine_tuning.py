@@ -25,7 +25,7 @@ from ..core.training import runner
 from ..core.training.numbered_batches import NumberedBatches
 from . import augmentation, calibration, classifier, framing, linear_probe, recipe
 from .config import STAGES, VisionConfig
-from .data import ImageData
+from .image_data import ImageData
 from .loader import Batch
 from .models import Network, create
 from .pretrained import HEAD

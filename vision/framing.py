@@ -9,7 +9,7 @@ import numpy as np
 
 from . import augmentation, copies, linear_probe
 from .config import VisionConfig
-from .data import Images
+from .image_data import Images
 
 _MAX_IMAGES = 1000  # that are compared; 300 were enough to show a difference of six points
 

@@ -28,7 +28,7 @@ from ..core.training.loader import Load, Loader
 from ..core.training.numbered_batches import LearnerRows
 from . import augmentation, cropping, records
 from .config import Changes
-from .data import ImageData, Images
+from .image_data import ImageData, Images
 
 with extras.needed("datasets"):
     import grain

@@ -13,8 +13,8 @@ import cattrs
 
 from ..core.runs import run_folder
 from .config import VisionConfig
-from .data import names_folder
 from .stored_config import upgrade_config
+from .stored_sets import names_folder
 
 PRIVATE = "(private)"  # stands for a name that is left out
 _PUBLIC_MODELS = "timm/"  # Any other name may be a folder's, or a private repository's.

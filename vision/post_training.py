@@ -8,7 +8,7 @@ import numpy as np
 
 from ..core.files import whole_file
 from ..core.quantization.pretrained.post_training import quantize_pretrained
-from . import classifier, data, prediction, run_data
+from . import classifier, image_data, prediction, run_data
 from .classifier import Classifier
 from .image_files import images
 
@@ -73,7 +73,7 @@ def _read_batches(model: Classifier, file: Path, samples: Path | None) -> list[n
     return [np.stack(inputs[start : start + _ROWS]) for start in starts]
 
 
-def _open_training_images(model: Classifier, file: Path) -> data.Images:
+def _open_training_images(model: Classifier, file: Path) -> image_data.Images:
     try:
         return run_data.open_own(model.config.data, file).train
     except ValueError as error:

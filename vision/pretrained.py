@@ -11,7 +11,7 @@ import numpy as np
 from ..core.learners_config import LearnersConfig
 from ..core.models import model_files
 from ..core.runs import run_folder
-from . import augmentation, models
+from . import models, scales
 from .config import (
     STAGES,
     Changes,
@@ -112,7 +112,7 @@ def read_variables(checkpoint: Checkpoint, network: NetworkName) -> dict[str, An
 
 def embed(checkpoint: Checkpoint, variables: dict[str, Any], pixels: np.ndarray) -> np.ndarray:
     """Computes the inputs of the last layer for uint8 ``[images, height, width, 3]``."""
-    inputs = augmentation.normalize(pixels, checkpoint.scale.mean, checkpoint.scale.std)
+    inputs = scales.normalize(pixels, checkpoint.scale.mean, checkpoint.scale.std)
     return np.asarray(_pool_features(models.create(checkpoint.network), variables, inputs))
 
 

@@ -26,6 +26,7 @@ from ._rows import decode as decode
 from .cropping import Picture
 from .folders import Row
 from .folders import list_images as list_images
+from .image_data import Depth
 from .image_files import images
 from .image_files.image_rules import CURRENT_RULES, ImageRules
 from .image_files.jpeg_parts import Jpeg
@@ -42,42 +43,6 @@ class Opened(NamedTuple):
 
     splits: Mapping[str, tuple[Callable[[int], np.ndarray], np.ndarray]]  # reader and labels
     class_names: tuple[str, ...]
-
-
-class Depth(NamedTuple):
-    """The 16-bit files among a split's images."""
-
-    share: float  # from 0 to 1
-    scale: Scale | None  # of the images, if most of them have 16 bits
-
-
-def with_rules(
-    read: Callable[[int], np.ndarray], rules: ImageRules, pixel_bits: int | None = None
-) -> Callable[[int], np.ndarray]:
-    """Makes a reader of records decode by `rules`; any other gives pixels, and stays as it is."""
-    if not isinstance(read, _Reader) or (read.rules, read.pixel_bits) == (rules, pixel_bits):
-        return read
-    return read._replace(rules=rules, pixel_bits=pixel_bits, kept={})
-
-
-def measure_depth(read: Callable[[int], np.ndarray]) -> Depth:
-    """Finds the share of 16-bit files in a sample of a split, and the scale of a split of them."""
-    if not isinstance(read, _Reader):
-        return Depth(0, None)
-    if isinstance(read.source, prepared_sets.Examples) and not read.source.is_deep:
-        return Depth(0, None)
-    reader = read._replace(rules=CURRENT_RULES, pixel_bits=None, kept={})
-    total = len(reader.source if reader.chosen is None else reader.chosen)
-    sample = np.linspace(0, total - 1, min(total, _MEASURED_IMAGES)).astype(int).tolist()
-
-    def measure() -> tuple[float, Any]:
-        files = (reader.source[reader.find_record(index)]["image"] for index in sample)
-        share = sum(map(images.is_deep, files)) / len(sample)
-        scale = scales.measure(map(reader, sample)) if share > 0.5 else None
-        return share, scale and dataclasses.asdict(scale)
-
-    share, scale = _remember(read.depth_file, measure) if read.depth_file else measure()
-    return Depth(share, cattrs.structure(scale, Scale) if scale else None)
 
 
 def fetch(read: Callable[[int], np.ndarray], index: int) -> bytes | np.ndarray:
@@ -103,7 +68,7 @@ def open_folder(
     data_dir: str | os.PathLike[str],
     on_error: Literal["raise", "skip"],
 ) -> Opened:
-    """Prepares a folder of images unless it is prepared, and opens it; see `data.folder`."""
+    """Prepares a folder of images unless it is prepared, and opens it; see `stored_sets.folder`."""
     return open_with_rows(path, data_dir, on_error)[0]
 
 
@@ -203,7 +168,7 @@ def split_depends_on_rules(prepared: PreparedSet) -> bool:
 
 
 class _Reader(NamedTuple):
-    """Reads and decodes images of array_record files."""
+    """The `Decoder` of images in array_record files."""
 
     source: Sequence[dict[str, Any]]
     num_channels: int
@@ -218,6 +183,29 @@ class _Reader(NamedTuple):
         image = open_fetched(self, index, self.fetch(index), crop_size=None)
         assert isinstance(image, np.ndarray)
         return image
+
+    def with_rules(self, rules: ImageRules, pixel_bits: int | None) -> "_Reader":
+        """See `Decoder.with_rules`."""
+        if (self.rules, self.pixel_bits) == (rules, pixel_bits):
+            return self
+        return self._replace(rules=rules, pixel_bits=pixel_bits, kept={})
+
+    def measure_depth(self) -> Depth:
+        """See `Decoder.measure_depth`."""
+        if isinstance(self.source, prepared_sets.Examples) and not self.source.is_deep:
+            return Depth(0, None)
+        reader = self._replace(rules=CURRENT_RULES, pixel_bits=None, kept={})
+        total = len(reader.source if reader.chosen is None else reader.chosen)
+        sample = np.linspace(0, total - 1, min(total, _MEASURED_IMAGES)).astype(int).tolist()
+
+        def measure() -> tuple[float, Any]:
+            files = (reader.source[reader.find_record(index)]["image"] for index in sample)
+            share = sum(map(images.is_deep, files)) / len(sample)
+            scale = scales.measure(map(reader, sample)) if share > 0.5 else None
+            return share, scale and dataclasses.asdict(scale)
+
+        share, scale = _remember(self.depth_file, measure) if self.depth_file else measure()
+        return Depth(share, cattrs.structure(scale, Scale) if scale else None)
 
     def fetch(self, index: int) -> bytes | np.ndarray:
         """Returns an image's file, or its pixels if they are kept."""

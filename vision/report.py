@@ -14,7 +14,7 @@ from ..core.files import page, whole_file
 from ..core.guards.texts import one_line
 from . import run_data
 from .classifier import Classifier
-from .data import ImageData
+from .image_data import ImageData
 
 _MATRIX_CLASSES = 25  # A larger matrix cannot be read.
 _FULL_SHADE = 0.7  # opacity of a cell with a whole class; its number stays legible in both themes

@@ -21,8 +21,10 @@ from ..core.guards.texts import one_line, show
 from ..core.runs import data_digest, data_paths
 from . import copies, folders, holdout, origin
 from .config import DataConfig
-from .data import ImageData, Images, names_folder, open_configured
+from .data import open_configured
+from .image_data import ImageData, Images
 from .image_files.image_rules import ImageRules
+from .stored_sets import names_folder
 
 DIGESTED = 100  # images of a split whose pixels enter its digest
 _NAMED_CLASSES = 50  # in a terminal; the report has all

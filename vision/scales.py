@@ -10,8 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from . import augmentation
-from .image_files.deep_pixels import WHITE
+from .image_files.image_rules import WHITE
 
 _CLIPPED_SHARE = 0.01  # of the pixels at either end, which may be hot, or mark missing data
 LINEAR_DEVIATIONS = 8  # from the mean; normally distributed pixels never get so far
@@ -33,7 +32,7 @@ class Scale:
         """
         if not self.is_measured:
             return pixels if pixels.dtype == np.uint8 else (pixels >> 8).astype(np.uint8)
-        standard = augmentation.normalize(pixels, self.mean, self.std)
+        standard = normalize(pixels, self.mean, self.std)
         # Beyond a limit values grow as a logarithm. They keep their order, but one hot pixel no
         # longer outweighs all others in a batch norm's statistics.
         is_far = np.abs(standard) > LINEAR_DEVIATIONS
@@ -43,7 +42,7 @@ class Scale:
 
     def after_framing(self, pixels: np.ndarray) -> np.ndarray:
         """Turns what `before_framing` returned, perhaps resized, into standardized float32."""
-        return pixels if self.is_measured else augmentation.normalize(pixels, self.mean, self.std)
+        return pixels if self.is_measured else normalize(pixels, self.mean, self.std)
 
     def to_photograph(self, pixels: np.ndarray) -> np.ndarray:
         """Converts an image to uint8, with the usual brightness and contrast if it is measured."""
@@ -77,3 +76,21 @@ def _count_levels(image: np.ndarray) -> np.ndarray:
     levels = image * np.uint16(WHITE // np.iinfo(image.dtype).max)
     planes = levels.reshape(-1, image.shape[-1]).T
     return np.stack([np.bincount(plane, minlength=WHITE + 1) / len(plane) for plane in planes])
+
+
+def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...]) -> np.ndarray:
+    """Standardizes ``[..., channels]`` to float32; `mean` and `std` are of pixels in [0, 1]."""
+    white = WHITE if images.dtype == np.uint16 else 255
+    factor = np.float32(1 / white) / np.asarray(std, np.float32)
+    offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
+    # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.
+    row = (*images.shape[-2:-1], 1)
+    factor, offset = np.tile(factor, row), np.tile(offset, row)
+    if images.ndim != 4 or images.shape[-1] != len(mean):
+        return images * factor - offset
+    # A batch goes image by image, each of which stays in the processor's cache meanwhile.
+    scaled = np.empty(images.shape, np.result_type(images, factor))
+    for image, result in zip(images, scaled, strict=True):
+        np.multiply(image, factor, out=result)
+        result -= offset
+    return scaled

@@ -23,7 +23,7 @@ from ..core.files import text_table, whole_file
 from ..core.runs import metrics
 from ..core.training.weight_noise import filter_direction, slice_loss
 from . import classifier, figures
-from .data import ImageData, Images
+from .image_data import ImageData, Images
 
 SLICE = "slice.json"
 NUMBER = 500  # images over which the loss is averaged

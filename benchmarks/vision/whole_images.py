@@ -24,7 +24,7 @@ from gossamer.benchmarks._harness.results import Results
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.vision import classifier, experiment, framing, open_data, pretrained
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
-from gossamer.vision.data import ImageData, Images
+from gossamer.vision.image_data import ImageData, Images
 
 RESULTS = Path(__file__).with_suffix(".json")
 PRETRAINED = "timm/resnet18.a1_in1k"

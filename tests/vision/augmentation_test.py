@@ -40,13 +40,6 @@ def test_the_middle_of_a_large_image(channels):
     assert (middle == 200).all()
 
 
-def test_normalize():
-    x = np.array([[[0, 255]]], np.uint8)
-    found = augmentation.normalize(x, (0.5, 0.25), (0.5, 0.25))
-    assert found.dtype == np.float32
-    np.testing.assert_allclose(found, [[[-1.0, 3.0]]], rtol=1e-6)
-
-
 def test_mixup_keeps_probabilities_and_means(generator):
     images = generator.normal(size=(8, 2, 2, 1)).astype(np.float32)
     targets = np.eye(8, dtype=np.float32)

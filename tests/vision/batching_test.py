@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from gossamer import vision
-from gossamer.vision.data import ImageData, Images, Scale
+from gossamer.vision.image_data import ImageData, Images
+from gossamer.vision.scales import Scale
 
 
 def make_data(pixels, num_classes=3):

@@ -8,7 +8,8 @@ import pytest
 from gossamer.vision import classifier
 from gossamer.vision.classifier import Classifier
 from gossamer.vision.config import DataConfig, NetworkConfig, VisionConfig
-from gossamer.vision.data import ImageData, Images, Scale
+from gossamer.vision.image_data import ImageData, Images
+from gossamer.vision.scales import Scale
 
 CONFIG = VisionConfig(data=DataConfig(size=8), network=NetworkConfig("resnet18", width=0.1))
 

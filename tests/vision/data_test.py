@@ -10,7 +10,7 @@ import pytest
 import tensorflow_datasets as tfds
 from PIL import Image
 
-from gossamer.vision import _rows, data, records
+from gossamer.vision import _rows, data, records, stored_sets
 from gossamer.vision.image_files.image_rules import CURRENT_RULES
 
 
@@ -86,7 +86,7 @@ def test_gray_images_and_those_with_transparency_come_in_color(tmp_path):
             path = tmp_path / "pictures" / name / f"{index}.png"
             path.parent.mkdir(parents=True, exist_ok=True)
             Image.new(mode, (5 + number, 4)).save(path)
-    found = data.folder(tmp_path / "pictures", data_dir=tmp_path / "data")
+    found = stored_sets.folder(tmp_path / "pictures", data_dir=tmp_path / "data")
     shapes = {found.train.read(i).shape for i in range(len(found.train))}
     assert shapes == {(4, 5, 3), (4, 6, 3), (4, 7, 3)}
     assert len(found.train) + len(found.test) == 36
@@ -115,13 +115,13 @@ def test_folders_that_cannot_be_used_are_refused(pictures, tmp_path):
         data.open_data(str(tmp_path / "nowhere"))
     (tmp_path / "empty").mkdir()
     with pytest.raises(ValueError, match=r"`folder` must hold images as CLASS/NAME.jpg"):
-        data.folder(tmp_path / "empty")
+        stored_sets.folder(tmp_path / "empty")
     (pictures / "test/bird").mkdir()
     Image.new("L", (4, 4)).save(pictures / "test/bird/0.png")
     with pytest.raises(ValueError, match=r"for training of every class, got none of \['bird'\]"):
-        data.folder(pictures)
+        stored_sets.folder(pictures)
     with pytest.raises(ValueError, match="`on_error` must be 'raise' or 'skip'"):
-        data.folder(pictures, on_error="ignore")
+        stored_sets.folder(pictures, on_error="ignore")
 
 
 @pytest.mark.slow
@@ -141,7 +141,7 @@ def test_named_data_sets_are_those_of_tensorflow_datasets(pictures, tmp_path, mo
 
     monkeypatch.setattr(tfds, "builder", builder)
     found = data.open_data("cifar10", data_dir=tmp_path / "data")
-    assert found.scale == data.NAMED["cifar10"][1]
+    assert found.scale == stored_sets.NAMED["cifar10"][1]
     assert found.train.read(0).shape == (20, 24, 3)
     assert found.test.labels.tolist() == [0, 0, 1, 1]
 

@@ -15,7 +15,7 @@ import pytest
 from gossamer.core import learners
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.runs import metrics
-from gossamer.vision import classifier, data, experiment
+from gossamer.vision import classifier, data, experiment, image_data
 from gossamer.vision import study_results as study_results
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
 
@@ -148,7 +148,9 @@ def test_a_slice_passes_through_the_model(run):
     images = data.fashion()
     found = study_results.measure(folder, experiment.PACKED, images, points=3)
     model = classifier.load(folder / experiment.PACKED)
-    every_fourth = data.Images(lambda index: images.test.read(4 * index), images.test.labels[::4])
+    every_fourth = image_data.Images(
+        lambda index: images.test.read(4 * index), images.test.labels[::4]
+    )
     score = classifier.evaluate(model, replace(images, test=every_fourth))
     assert found["positions"] == [-1.0, 0.0, 1.0]
     assert found["losses"][1] == pytest.approx(score.loss, rel=1e-6)

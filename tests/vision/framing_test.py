@@ -5,7 +5,8 @@ import pytest
 
 from gossamer.vision import framing, loader
 from gossamer.vision.config import Changes, DataConfig, NetworkConfig, VisionConfig
-from gossamer.vision.data import ImageData, Images, Scale
+from gossamer.vision.image_data import ImageData, Images
+from gossamer.vision.scales import Scale
 
 
 @pytest.mark.parametrize("pretrained", [None, "timm/resnet18.a1_in1k"])

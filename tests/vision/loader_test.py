@@ -6,8 +6,9 @@ from PIL import Image
 
 from gossamer.core.training.host_shares import Share
 from gossamer.vision import loader, open_data
-from gossamer.vision.data import ImageData, Images, Scale
+from gossamer.vision.image_data import ImageData, Images
 from gossamer.vision.loader import Changes
+from gossamer.vision.scales import Scale
 
 PLAIN = Changes(padding=0, flip=False)
 

@@ -19,6 +19,7 @@ from gossamer.core.files.tf_record import TFRecords
 from gossamer.vision.config import DataConfig
 from gossamer.vision.data import open_configured, open_data
 from gossamer.vision.image_files.image_rules import ImageRules
+from gossamer.vision.stored_sets import split_as_run
 
 pytestmark = pytest.mark.slow
 RGBA = np.random.default_rng(0).integers(0, 256, (4, 6, 4), np.uint8)
@@ -212,16 +213,16 @@ def test_split_names_match_in_any_letter_case(prepare, train, test):
 
 def test_earlier_runs_keep_their_split(prepare):
     prepare(train=examples([0] * 5), eval=examples([1, 1]))
-    for data in open_configured(RUN_OF_0_7), open_data("things").with_split_of(RUN_OF_0_7):
+    for data in open_configured(RUN_OF_0_7), split_as_run(open_data("things"), RUN_OF_0_7):
         assert (len(data.train), data.test.labels.tolist()) == (4, [0])
-        assert data.with_split_of(DataConfig(name="things")).test.labels.tolist() == [1, 1]
+        assert split_as_run(data, DataConfig(name="things")).test.labels.tolist() == [1, 1]
 
 
 def test_new_split_names_do_not_displace_the_earlier_ones(prepare):
     prepare(train=examples([0]), Test=examples([0, 0]), dev=examples([1]))
     data = open_data("things")
     assert data.test.labels.tolist() == [1]
-    assert data.with_split_of(RUN_OF_0_7) is data
+    assert split_as_run(data, RUN_OF_0_7) is data
 
 
 def test_a_damaged_photograph_is_named_when_it_is_cropped(prepare, monkeypatch):

@@ -11,7 +11,7 @@ import tensorflow_datasets as tfds
 from array_record.python.array_record_module import ArrayRecordWriter
 from PIL import Image
 
-from gossamer.vision import data
+from gossamer.vision import data, stored_sets
 from gossamer.vision.config import DataConfig
 
 pytestmark = pytest.mark.slow
@@ -76,7 +76,7 @@ def test_a_prepared_set_opens_by_its_name(prepare, name, form, shape):
     assert len(found.class_names) == 10
     assert found.test.read(0).shape == shape
     assert found.num_channels == shape[-1]
-    assert not data.names_folder(DataConfig(name=name))
+    assert not stored_sets.names_folder(DataConfig(name=name))
 
 
 def test_held_out_images_have_labels(prepare):

@@ -13,9 +13,8 @@ import numpy as np
 from PIL import Image, ImageFile, ImageOps, TiffImagePlugin
 
 from ...core.guards import user_warnings
+from .image_rules import STORED_BITS, WHITE
 
-STORED_BITS = 16
-WHITE = 2**STORED_BITS - 1
 _WHITE_IS_ZERO = 0  # a value of TIFF's PhotometricInterpretation
 # Pillow keeps the upper byte of 16-bit colors, and with the opposite byte order the lower one.
 _OPPOSITE_ORDERS = {

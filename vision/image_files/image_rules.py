@@ -31,6 +31,8 @@ class ImageRules(enum.IntEnum):
 
 
 CURRENT_RULES = ImageRules.V0_13
+STORED_BITS = 16  # of the files whose depth is kept
+WHITE = 2**STORED_BITS - 1
 
 
 def keeps_depth(rules: ImageRules, pixel_bits: int | None) -> bool:

@@ -16,8 +16,7 @@ import numpy as np
 from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from . import deep_pixels
-from .deep_pixels import STORED_BITS
-from .image_rules import CURRENT_RULES, ImageRules, keeps_depth
+from .image_rules import CURRENT_RULES, STORED_BITS, WHITE, ImageRules, keeps_depth
 
 SUFFIXES = (
     *(".jpg", ".jpeg", ".png", ".bmp", ".webp", ".gif", ".tif", ".tiff", ".avif"),
@@ -77,7 +76,7 @@ def decode_as_stored(content: bytes, *, keep_depth: bool = False) -> tuple[Decod
     with _open(content) as image:
         if keep_depth and deep_pixels.is_deep(image):
             colors, alpha = deep_pixels.read_as_stored(image)
-            return colors, alpha is not None and bool(alpha.min() < deep_pixels.WHITE)
+            return colors, alpha is not None and bool(alpha.min() < WHITE)
         image.load()
         if image.mode == "RGB":
             return image, False
