@@ -104,9 +104,9 @@ def walk(jaxpr: Any) -> Iterator[JaxprEqn]:
     """Yields the equations of a jaxpr and of all jaxprs nested in it; a shared jaxpr only once."""
     pending, seen = [open_jaxpr(jaxpr)[0]], set()
     while pending:
-        if (current := pending.pop()) in seen:
+        if id(current := pending.pop()) in seen:
             continue
-        seen.add(current)
+        seen.add(id(current))
         for equation in current.eqns:
             yield equation
             pending.extend(jaxprs_in_params(equation.params))

@@ -47,7 +47,8 @@ Deciding:
     editions            the rules and defaults in which releases differ
     zeros               recognizes the zeros that a rotation must not fill
     structure           warns of other weights that the rotation spoils
-    routers             finds the routers of experts, by the flow of data
+    routers             finds the routers of experts, in programs that have `selections`
+    router_search       follows the flow of data for it
     closures            warns of weights that are no parameters
 
 LoRA:

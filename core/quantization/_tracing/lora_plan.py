@@ -27,17 +27,19 @@ Terms:
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...guards import user_warnings
 from ..formats._runtime_format import RuntimeFormat
 from ..policy import Policy
 from .editions import Edition
 from .lora import Adapter, Adapters, list_factors
-from .lora_branches import Branch, find_branches
 from .recipes import abridge
 from .survey import Survey
 from .trainable import Recipe
+
+if TYPE_CHECKING:
+    from .lora_branches import Branch
 
 # The names of flax, qwix, PEFT and diffusers. They reveal the adapters that the search misses.
 _FACTOR_NAME = re.compile(r"lora[_./]?(a|b|down|up)(?![a-z])", re.IGNORECASE)
@@ -193,8 +195,10 @@ class LoraPlan:
                 variants.add(adapter._replace(down=paths[adapter.down], up=paths[adapter.up]))
         return merged
 
-    def _find_branches(self, jaxpr: Any, matrices: Mapping[int, str]) -> list[Branch]:
+    def _find_branches(self, jaxpr: Any, matrices: Mapping[int, str]) -> list["Branch"]:
         """Lists a jaxpr's adapter-like branches; with `only_sums`, only those added to a weight."""
+        from .lora_branches import find_branches  # late: see the conditions in `notice`
+
         branches = find_branches(jaxpr, matrices)
         return [x for x in branches if x.is_added_to_weight or not self._only_sums]
 
@@ -253,7 +257,7 @@ def plan_merging(policy: Policy, edition: Edition, *, lora: bool | None) -> Lora
     return LoraPlan(policy, edition, is_required=False, only_sums=only_sums)
 
 
-def _is_likely_adapter(branch: Branch) -> bool:
+def _is_likely_adapter(branch: "Branch") -> bool:
     """Whether a branch is probably a LoRA adapter, so that merging should be turned on.
 
     It is, unless data scales or masks its terms (`is_gated`), as in a mixture of experts. A name

@@ -16,14 +16,17 @@ Terms:
 """
 
 import dataclasses
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .editions import CURRENT_EDITION, Edition
-from .lora_search import AdapterSearch
 from .operands import WeightView, is_matrix
 from .products import Use
 from .views import View
+
+if TYPE_CHECKING:
+    from .lora_search import AdapterSearch
 
 _COMPARISONS = ("eq", "ne", "lt", "le", "gt", "ge")
 _CONCATENATIONS = ("concatenate", "stack", "pad")
@@ -53,13 +56,27 @@ class Survey:
     concatenated: set[str] = dataclasses.field(default_factory=set)  # or padded, as a matrix
     gathers: list[Gather] = dataclasses.field(default_factory=list)
     editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
-    adapter_search: AdapterSearch = dataclasses.field(default_factory=AdapterSearch)
     factors: set[str] = dataclasses.field(default_factory=set)  # of the LoRA adapters to merge
     routers: set[str] = dataclasses.field(default_factory=set)  # see `find_routers`
     # The table's name and the rows, by the id of the rows.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
     # The same for concatenations, with the names of their matrices.
     _joined: dict[int, tuple[set[str], Any]] = dataclasses.field(default_factory=dict)
+    # What `adapter_search` is to be told, in order.
+    _search_steps: list[Callable[["AdapterSearch"], None]] = dataclasses.field(default_factory=list)
+
+    @functools.cached_property
+    def adapter_search(self) -> "AdapterSearch":
+        """The search for LoRA adapters; read it only when the survey is complete.
+
+        It runs at its first use, since only a model that seems to have an adapter needs it.
+        """
+        from .lora_search import AdapterSearch
+
+        search = AdapterSearch()
+        for step in self._search_steps:
+            step(search)
+        return search
 
     def find_edition(self, name: str) -> Edition:
         """Returns which release's quantization rules apply to a parameter."""
@@ -75,6 +92,14 @@ class Survey:
         self.factors.update(names)
         for name in names:
             self.uses.setdefault(name, [])
+
+    def add_outputs(self, outputs: Sequence[Any]) -> None:
+        """Records what a jaxpr returns, which is a use of the matmul results among it."""
+        self._search_steps.append(lambda search: search.consume(outputs))
+
+    def add_return(self, name: str) -> None:
+        """Records that a use of a weight only hands it back."""
+        self._search_steps.append(lambda search: search.note_return(name))
 
     def add_rows(self, rows: Any, table: str) -> None:
         """Records that the array `rows` was looked up in the embedding table of that name."""
@@ -94,7 +119,7 @@ class Survey:
         `weights` are the names of these parameters. The records later explain why a parameter
         stays in float, and show which parameters are shards or LoRA factors.
         """
-        self.adapter_search.add_equation(equation, operands, results)
+        self._search_steps.append(lambda search: search.add_equation(equation, operands, results))
         primitive = equation.primitive.name
         if primitive == "optimization_barrier":
             self.behind_barrier.update(weights)

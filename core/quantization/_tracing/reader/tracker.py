@@ -94,11 +94,11 @@ def _report_outputs(survey: Survey, outputs: Sequence[Any], arguments: Sequence[
 
     For that search, returning a matmul's result is a use of it, but handing back a weight is not.
     """
-    survey.adapter_search.consume(outputs)
+    survey.add_outputs(outputs)
     argument_ids = {*map(id, arguments)}
     for output in outputs:
         if not isinstance(output, WeightView) or id(output) in argument_ids:
             continue
         # A weight comes out of a checkpoint, loop or branch as a new object with the same view.
         if any(output.view is argument.view for argument in list_views(arguments)):
-            survey.adapter_search.note_return(output.name)
+            survey.add_return(output.name)
