@@ -22,7 +22,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ..core.quantization.in_layers.sites import CLIPS, deploy_variables
+from ..core.quantization.in_layers.layer_variables import CLIPS
+from ..core.quantization.in_layers.sites import deploy_variables
 from ..core.runs import data_digest, data_paths, folder_lock, metrics, run_folder
 from ..core.training import engines, loop, runner
 from ..core.training.readers import count_readers

@@ -19,7 +19,8 @@ import jax.numpy as jnp
 import numpy as np
 from rich.progress import track
 
-from ..core.quantization.in_layers.sites import CLIPS, WEIGHTS, deploy_variables
+from ..core.quantization.in_layers.layer_variables import CLIPS
+from ..core.quantization.in_layers.sites import WEIGHTS, deploy_variables
 from ..core.quantization.policy import fake_quantize
 from ..core.training import runner
 from ..core.training.numbered_batches import NumberedBatches

@@ -30,6 +30,7 @@ from ..files import text_table
 from ..jax_tools.jaxprs import open_jaxpr
 from ..jax_tools.trees import named_leaves
 from .policy import Policy, is_quantized, weight_paths
+from .policy import site_of as site_of
 from .quantizer import Quantizer
 from .tensor import FLOAT, MARK, TAPS
 
@@ -68,18 +69,6 @@ class Audit:
 
     products: tuple[Product, ...]
     """In program order; products that differ only in their counts are merged."""
-
-
-def site_of(name: str) -> str:
-    """The activation site of a weight, as the layers of this package name it.
-
-    Example:
-        >>> from gossamer.core.quantization.audit import site_of
-        >>> site_of("encoder_1/kernel"), site_of("encoder_1/recurrent")
-        ('encoder_1/input', 'encoder_1/hidden')
-    """
-    *layer, weight = name.split("/")
-    return "/".join((*layer, "hidden" if weight == "recurrent" else "input"))
 
 
 def audit(

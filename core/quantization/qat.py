@@ -31,20 +31,19 @@ from typing import Any, ClassVar, Protocol, overload
 
 import jax
 
+from ..jax_tools import current_trace
 from ..jax_tools.trees import join, named_leaves
 from . import _serialization
-from ._tracing import activations, candidates, eager
+from ._tracing import activations, candidates
 from ._tracing.arguments import is_array
-from ._tracing.call import run_call
 from ._tracing.editions import Edition, find_edition
 from ._tracing.plan import Parameter, Plan, needs_clips
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
 from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
-from .audit import site_of
 from .modules import frameworks, named_policies, seen_calls
-from .policy import Policy, low_bits, with_defaults_of_0_10
+from .policy import Policy, low_bits, site_of, with_defaults_of_0_10
 
 _serialization.register()
 
@@ -267,7 +266,7 @@ class QuantizedFunction:
         except NEEDS_VALUES:
             # The function's Python code reads array values. It can run operation by operation only
             # outside `jit`, and without merging LoRA adapters, which needs the whole jaxpr.
-            if not eager.is_eager() or self.plan.merges_lora:
+            if not current_trace.is_eager() or self.plan.merges_lora:
                 raise
             return self._call_eagerly(params, inputs, keywords)
         for name, recipe in traced.recipes.items():
@@ -402,6 +401,8 @@ class QuantizedFunction:
             return self.function(substituted, *inputs, **keywords)
 
         weights = quantized | self._find_parameters(params)
+        from ._tracing.call import run_call  # late: a call that is traced whole needs none of it
+
         return run_call(weights, (inputs, keywords), call_function)
 
     def _find_parameters(self, params: Any) -> dict[str, Parameter]:

@@ -11,7 +11,8 @@ import jax.numpy as jnp
 
 from ...core.files import whole_file
 from ...core.quantization.in_layers import stored_scales
-from ...core.quantization.in_layers.sites import CLIPS, WEIGHTS
+from ...core.quantization.in_layers.layer_variables import CLIPS
+from ...core.quantization.in_layers.sites import WEIGHTS
 from ...core.quantization.policy import dequantize_tree, fake_quantize, is_quantized
 from ...core.quantization.tensor import Quantized, Tensor, dequantize
 from ...core.runs import run_folder

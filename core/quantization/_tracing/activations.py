@@ -29,9 +29,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from ..audit import site_of
 from ..granularity import CHANNEL
-from ..policy import Policy, matches_path
+from ..policy import Policy, matches_path, site_of
 from ..quantizer import ACTIVATION_LIMIT, Params, Quantizer
 from .layouts import Layout, elements
 from .products import Use

@@ -13,6 +13,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ...jax_tools import current_trace
 from . import candidates, compiled, eager, lora_packed, objects, routers, sharding
 from .arguments import is_array
 from .cpu_rewrites.inlining import FlatProgram
@@ -91,7 +92,7 @@ class Call:
         plain -= {*list_factors(bypassed)}
         operands = [x.floats if x.name in plain else self._round(x) for x in views]
         # Only a compiler can drop the quantization of whole stacks that these replace.
-        float_weights = {} if eager.is_eager() else self._float_weights
+        float_weights = {} if current_trace.is_eager() else self._float_weights
         table = WeightTable(self._stored, float_weights, adapters=bypassed)
         reader = compiled.make_reader(table, make_planner())
         values = reader.evaluate(closed, operands)
@@ -326,7 +327,7 @@ def run_call(
     plans = {id(x.plan): x.plan for x in weights.values() if isinstance(x, Parameter)}.values()
     merges_lora = any(plan.merges_lora for plan in plans)
     has_merged_lora = not lora_packed.list_merged_factors(weights).isdisjoint(weights)
-    is_eager = eager.is_eager() and not merges_lora and not has_merged_lora
+    is_eager = current_trace.is_eager() and not merges_lora and not has_merged_lora
     for plan in plans:
         own = (x for x in weights.values() if isinstance(x, Parameter) and x.plan is plan)
         plan.note_call({x.name: x.value for x in own})

@@ -23,12 +23,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
 import jax
-import jax.numpy as jnp
 import numpy as np
-from jax.core import Trace, Tracer, eval_context
+from jax.core import Trace, Tracer
 from jax.extend.core import Primitive, set_current_trace, take_current_trace
 from jax.extend.core.primitives import closed_call_p
 
+from ...jax_tools.current_trace import only_evaluates
 from .cpu_rewrites.inlining import FlatProgram
 from .operands import is_tracked
 from .recording import Recording
@@ -62,23 +62,6 @@ class Evaluator(Protocol):
 
 class NeedsTracing(BaseException):
     """Ends an eager run that must be traced instead. The user's code does not catch it."""
-
-
-def is_eager() -> bool:
-    """Tells whether operations give values here, as they do outside `jax.jit` and loops."""
-    return not isinstance(jnp.zeros(()), Tracer)
-
-
-def is_transformed() -> bool:
-    """Tells whether any transformation of JAX is at work here, such as `jit`, `grad` or `vmap`."""
-    with take_current_trace() as current:
-        return not _only_evaluates(current)
-
-
-def _only_evaluates(trace: Any) -> bool:
-    """Whether a trace is JAX's base evaluation trace, with no transformation active."""
-    with eval_context(), take_current_trace() as evaluating:
-        return trace is evaluating
 
 
 class WeightTracer(Tracer):
@@ -169,7 +152,7 @@ class WeightTrace(Trace):
         Under one, JAX lets either the function or its derivative run here, but not both. A call
         with a weight needs both, so the whole model must be traced instead.
         """
-        if _only_evaluates(self.parent):
+        if only_evaluates(self.parent):
             return self._process_function(rule, *arguments, **options)
         operands = arguments[-1]
         if any(map(self._owns, operands)):

@@ -40,9 +40,8 @@ from jax.interpreters import ad
 from ...guards import user_warnings
 from ...replicas import jit_arguments
 from ...replicas.chain_order import callers
-from ..audit import site_of
 from ..formats._stepped import Stepped
-from ..policy import Policy, weight_paths
+from ..policy import Policy, site_of, weight_paths
 from ..quantizer import Params
 from ..tensor import FLOAT
 from . import (

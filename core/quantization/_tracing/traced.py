@@ -38,6 +38,7 @@ import jax.numpy as jnp
 from jax.core import Tracer
 from jax.interpreters import partial_eval
 
+from ...jax_tools import current_trace
 from ...jax_tools.jaxprs import open_jaxpr
 from ...kernels.matmul.layout import PackedCodes
 from ..policy import is_quantized, weight_paths
@@ -47,7 +48,6 @@ from . import (
     all_gathers,
     candidates,
     closures,
-    eager,
     lora_packed,
     recipes,
     routers,
@@ -326,7 +326,7 @@ class Traced:
         # that uses it, which saves memory. That pays only when compiled, since the compiler drops
         # the unused quantization of the whole weight above. Weights with clips are not sliced.
         float_weights = {}
-        if not eager.is_eager():
+        if not current_trace.is_eager():
             for name in self.recipes:
                 if not clips.get(name) and not input_clips(leaves[name]):
                     float_weights[name] = self._float_weight(name)

@@ -26,7 +26,7 @@ from ...jax_tools.trees import join, named_leaves
 from .._tracing.stored import Stored, attach_clips, input_clips, is_stored
 from .._tracing.traced import Clips, as_stored, is_weight
 from ..tensor import pack
-from . import packing, weight_file
+from . import packed_file, weight_file
 
 FORMAT, FORMATS = weight_file.FORMAT, weight_file.FORMATS
 CLIPS = "[clips]"  # the key of the clips in files of the first format
@@ -163,8 +163,10 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 def _read_any_format(path: str | os.PathLike[str]) -> weight_file.Contents:
     """Reads a file in the current format or in the first one."""
     remedy = "check the path, or create the file with `save`"
-    if packing.read_format(path) != _FIRST:
+    if packed_file.read_format(path) != _FIRST:
         return weight_file.read(path, remedy)
+    from . import packing  # late: only the first format has its layout
+
     leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _parse_first_format)
     return weight_file.Contents(leaves, clips, {})
 

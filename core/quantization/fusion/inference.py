@@ -12,8 +12,8 @@ from typing import Any
 
 import jax
 
+from ...jax_tools.current_trace import is_transformed
 from ...programs.weights import Weights
-from .._tracing.eager import is_transformed
 from .._tracing.stored import Stored
 from .program import fuse
 

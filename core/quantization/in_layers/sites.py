@@ -23,8 +23,8 @@ from ..policy import Policy, deploy, fake_quantize, is_quantized, weight_paths
 from ..quantizer import Params, Quantizer, widen_float16
 from ..tensor import Quantized, Tensor
 from . import stored_scales
+from .layer_variables import CLIPS
 
-CLIPS = "clips"
 CALIBRATION = "calibration"
 
 
@@ -165,17 +165,6 @@ def split_clips(variables: Mapping[str, Any]) -> dict[str, Any]:
     # The entry for the weights' thresholds always exists, and trained thresholds take precedence.
     clips = {WEIGHTS: {}, **variables.get(CLIPS, {}), **params.pop(CLIPS, {})}
     return {**variables, "params": params, CLIPS: clips}
-
-
-def has_codes(variables: Mapping[str, Any]) -> bool:
-    """Whether the weights among a network's variables are quantized already."""
-    return any(map(is_quantized, jax.tree.leaves(variables["params"], is_quantized)))
-
-
-def is_deployed_by_layers(variables: Any) -> bool:
-    """Whether `variables` are quantized "params" and "clips", as `deploy_variables` returns."""
-    has_expected_keys = isinstance(variables, Mapping) and {*variables} == {"params", CLIPS}
-    return has_expected_keys and has_codes(variables)
 
 
 def find_float_weights(policy: Policy, params: Any) -> dict[str, Quantizer]:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._tracing import eager
+from ...jax_tools import current_trace
 from .._tracing.call import Call
 from .._tracing.effects import Effects
 from .._tracing.plan import Parameter, Plan, name_clips
@@ -24,7 +24,7 @@ def calibrate(
     try:
         traced = Traced(function, params, inputs, keywords, plan)
     except NEEDS_VALUES:
-        if not eager.is_eager() or plan.merges_lora:
+        if not current_trace.is_eager() or plan.merges_lora:
             raise
         weights = {name: Parameter(x, plan, name, {}) for name, x in covered.items()}
         call = Call(weights, Effects(inputs, keywords))

@@ -18,7 +18,8 @@ from .._tracing.call import Call
 from .._tracing.plan import Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
-from . import marks, methods, seen_calls
+from . import marks, method_calls, methods, seen_calls
+from .equinox_states import is_state, without_states
 from .marks import MARK, Mark
 
 CLIPS = "quantization_clips"
@@ -101,20 +102,10 @@ def mark(
 
 
 def has_state(module: Any) -> bool:
-    """Tells whether a module keeps arrays in an `equinox.nn.State` that it does not hold."""
+    """See `Library.has_state`; the state is an `equinox.nn.State`."""
     if any(map(is_state, jax.tree.leaves(module, is_state))):
         return False
     return any(isinstance(part, _equinox().nn.StateIndex) for _, part in list_modules(module))
-
-
-def is_state(value: Any) -> bool:
-    """Tells whether a value is an `equinox.nn.State`."""
-    return "equinox" in sys.modules and isinstance(value, _equinox().nn.State)
-
-
-def without_states(tree: Any) -> Any:
-    """Replaces each `equinox.nn.State` in a pytree by `seen_calls.STATE`."""
-    return jax.tree.map(lambda x: seen_calls.STATE if is_state(x) else x, tree, is_leaf=is_state)
 
 
 @functools.cache
@@ -125,7 +116,7 @@ def _subclass(kind: type, has_init: bool, has_clips: bool) -> type:
     namespace["__annotations__"] = dict.fromkeys(fields, Any)
     if has_init and "init" not in getattr(kind, "__dataclass_fields__", ()):
         library: Any = sys.modules[__name__]
-        namespace["init"] = marks.make_init(library)
+        namespace["init"] = method_calls.make_init(library)
     return methods.subclass((_subclass, kind, has_init, has_clips), namespace)
 
 
@@ -150,12 +141,12 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
             path = paths[0] if paths else ""
             if path not in originals or type(node) is not methods.float_class(originals[path]):
                 if origins:
-                    raise marks.ManagesWeights
+                    raise method_calls.ManagesWeights
                 continue
             own = [key for key in weights if not path or key.startswith(f"{path}/")]
             changed = {*own} - {*origins.values()}
             if not origins or any(map(call.is_rounded, changed)):
-                raise marks.ManagesWeights
+                raise method_calls.ManagesWeights
             unchanged |= {id(leaves[key]): weights[origin] for key, origin in origins.items()}
             marked.append((node, path))
         values = {key: lambda x=x: getattr(x, "value", x) for key, x in unchanged.items()}
@@ -168,7 +159,7 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
         del call
         return method.bind(copy_in_float(module, arrays))
 
-    return marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
+    return method_calls.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
 
 
 def _mark_like(module: Any, original: Any) -> None:

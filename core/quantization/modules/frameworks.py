@@ -19,7 +19,7 @@ from ...jax_tools.trees import named_leaves
 from .._tracing import plan as plans
 from .._tracing.plan import Plan
 from .._tracing.traced import has_weights, is_weight
-from . import equinox_modules, linen_variables, marks
+from . import equinox_states, linen_variables, marks
 from .marks import Library
 
 STATE = "[state]/"  # begins the paths of the arrays of an `equinox.nn.State`
@@ -32,6 +32,11 @@ class ModuleFunction:
     module: Any = dataclasses.field(repr=False)
     library: Library = dataclasses.field(repr=False)
     state: Any = dataclasses.field(default=None, repr=False)  # an `equinox.nn.State`
+
+    @property
+    def is_equinox(self) -> bool:
+        """Whether the module is of equinox, and not of nnx."""
+        return _is_module_of("equinox", self.module)
 
     def with_state(self, state: Any) -> "ModuleFunction":
         """Returns the function whose arrays include those of an `equinox.nn.State`."""
@@ -71,6 +76,8 @@ def quantize_module(model: Any, plan: Plan) -> Any:
 def as_function(model: Any) -> Callable[..., Any]:
     """Turns any model into ``(params, *inputs) -> outputs``, for float parameters."""
     if (module := find_linen(model)) is not None:
+        if marks.MARK not in vars(module):
+            return module.apply
         from . import linen_modules
 
         return linen_modules.in_float(module).apply
@@ -78,7 +85,11 @@ def as_function(model: Any) -> Callable[..., Any]:
         from . import nnx_modules
 
         return ModuleFunction(model, nnx_modules)
-    return ModuleFunction(model, equinox_modules) if _is_module_of("equinox", model) else model
+    if _is_module_of("equinox", model):
+        from . import equinox_modules
+
+        return ModuleFunction(model, equinox_modules)
+    return model
 
 
 def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -141,8 +152,8 @@ def complete_variables(module: Any, params: Any, variables: Any) -> tuple[Callab
         return function, _overlay(variables or {}, trained)
     if not isinstance(function, ModuleFunction):
         raise TypeError(f"`module` must be a Linen, NNX or Equinox module, got {module!r:.80}.")
-    if function.library is equinox_modules and equinox_modules.has_state(module):
-        if not equinox_modules.is_state(variables):
+    if function.library.has_state(module):
+        if not equinox_states.is_state(variables):
             raise ValueError(
                 "`module` is a stateful Equinox module. Pass its `equinox.nn.State` as `variables`."
             )

@@ -25,7 +25,7 @@ from .._tracing.call import Call
 from .._tracing.plan import CLIP_PREFIXES, Plan
 from .._tracing.traced import is_weight
 from ..quantizer import Params
-from . import marks, methods, seen_calls
+from . import marks, method_calls, methods, seen_calls
 from .marks import MARK, Mark
 
 # What belongs to one process or one call, and not to the model.
@@ -142,6 +142,12 @@ def list_modules(module: Any) -> list[tuple[str, Any]]:
     return [(x.path, x.node) for x in _walk(_Place(module)) if isinstance(x.node, nnx.Module)]
 
 
+def has_state(module: Any) -> bool:
+    """See `Library.has_state`; a module of nnx holds all its arrays."""
+    del module
+    return False
+
+
 def list_training_norms(module: Any, state: Any) -> list[marks.Norm]:
     """See `Library.list_training_norms`."""
     del state
@@ -208,7 +214,7 @@ def _subclass(kind: type, has_init: bool) -> type:
     namespace |= methods.intercept(kind, base, _run)
     if has_init:
         library: Any = sys.modules[__name__]
-        namespace["init"] = marks.make_init(library)
+        namespace["init"] = method_calls.make_init(library)
     is_pytree = jax.tree_util.is_tree_node(kind)
     return methods.subclass((_subclass, kind, has_init), namespace, pytree=is_pytree)
 
@@ -227,7 +233,7 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
                 if call.find_origin(value) != path:
                     nodes = objects.walk([module, inputs, keywords])
                     trains = any(isinstance(node, nnx.Optimizer) for node in nodes)
-                    raise marks.ManagesWeights(None if trains else weights[path])
+                    raise method_calls.ManagesWeights(None if trains else weights[path])
                 stand_ins[path] = variable, value
 
     def bind_copy(call: Call, arrays: dict[str, Any]) -> Any:
@@ -272,7 +278,7 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
         check_weights(call)
         outputs = objects.walk(call.effects.outputs)
         if any(type(node) in float_classes and not call.effects.is_copy(node) for node in outputs):
-            raise marks.ManagesWeights  # it returns a clone, which would be in float
+            raise method_calls.ManagesWeights  # it returns a clone, which would be in float
         # Transforms within the method have written back the weights that they only read.
         for node in (*outputs, *(variable for variable, _ in stand_ins.values())):
             if isinstance(node, nnx.Variable) and (path := call.find_origin(node.get_raw_value())):
@@ -283,7 +289,9 @@ def _run(module: Any, method: methods.Method, inputs: Any, keywords: Any) -> Any
     if statistics and (own := vars(module).get(MARK)):
         arguments = inputs, keywords
         seen_calls.note_call(own.plan, own.path, method.name, arguments, [*before.values()])
-    outputs = marks.run_method(module, method, (inputs, keywords), weights, bind_copy, review)
+    outputs = method_calls.run_method(
+        module, method, (inputs, keywords), weights, bind_copy, review
+    )
     _record_updates(
         module, {path: x.get_raw_value() is not before[path] for path, x in statistics.items()}
     )

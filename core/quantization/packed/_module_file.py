@@ -11,14 +11,13 @@ from ...guards import user_warnings
 from ...jax_tools.trees import named_leaves
 from .._tracing.traced import is_weight
 from ..files import network_file
-from ..modules import equinox_modules
 from ..modules.frameworks import STATE, ModuleFunction, for_inference
 
 
 def make_notes(function: ModuleFunction) -> dict[str, Any]:
     """Returns what a file must tell of a module beside its arrays."""
     module, library = function.module, function.library
-    if library is equinox_modules:
+    if function.is_equinox:
         return {"numbers": _take_numbers(module)}
     trained = library.take_arrays(module, only_trained=True)
     arrays = named_leaves(library.take_arrays(module), is_weight)
@@ -37,7 +36,7 @@ def read(
             "the result's `.module` and `.state`."
         )
     untrained: list[str] = notes.get("untrained", [])
-    if function.library is not equinox_modules:
+    if not function.is_equinox:
         from ..modules import nnx_modules  # which imports flax
 
         names = nnx_modules.restore_names(function.module, leaves)

@@ -23,7 +23,7 @@ from ...jax_tools.trees import named_leaves
 from .._tracing.arguments import is_array, split_static
 from .._tracing.recipes import abridge
 from .._tracing.traced import is_weight
-from ..modules import equinox_modules, marks, seen_calls
+from ..modules import equinox_states, marks, seen_calls
 from ..modules.frameworks import ModuleFunction
 from ..qat_transform import Rounding
 
@@ -43,8 +43,7 @@ def check_linen_has_them(params: Any, *, needs_statistics: bool) -> None:
 
 def check_has_state(function: ModuleFunction) -> None:
     """Refuses a stateful Equinox module without its state."""
-    is_left_out = function.library is equinox_modules and function.state is None
-    if is_left_out and equinox_modules.has_state(function.module):
+    if function.state is None and function.library.has_state(function.module):
         raise ValueError(
             "the module keeps its statistics in an `equinox.nn.State`, which was not passed, so "
             "the packed model would lack them. Use `pack_model(model, state)`."
@@ -87,7 +86,7 @@ def check_were_kept(
     if rounding is not None:
         before_training |= rounding.vectors_before_training
         # This assumes that its function only calls the module. If not, tracing the call fails.
-        arguments = equinox_modules.without_states((rounding.inputs, {}))
+        arguments = equinox_states.without_states((rounding.inputs, {}))
         calls["", "__call__"] = seen_calls.as_shapes(arguments)
 
     def is_untrained(norm: marks.Norm) -> bool:
@@ -143,7 +142,7 @@ def _find_read_norms(
                     given = jax.tree.map(lambda x: not x if isinstance(x, bool) else x, given)
                 filled_inputs, filled_keywords = jax.tree.map(fill, given)
                 outputs.append(method(*filled_inputs, **filled_keywords))
-        return [*filter(is_array, jax.tree.leaves(equinox_modules.without_states(outputs)))]
+        return [*filter(is_array, jax.tree.leaves(equinox_states.without_states(outputs)))]
 
     axes = [(name, 1) for name in {*jax.tree.leaves([norm.axis_name for norm in norms])}]
     try:

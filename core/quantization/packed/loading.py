@@ -8,11 +8,11 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, overload
 
-from ..files import network_file, packed_file
-from ..modules import equinox_modules
+from ..files import network_file, packed_file, policy_names
+from ..modules import equinox_states
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
 from ..qat import QuantizedNetwork, find_function
-from . import _module_file, packed_layers
+from . import _module_file
 from .network import PretrainedNetwork, Report, describe, name_float_convolutions
 
 if TYPE_CHECKING:
@@ -64,7 +64,9 @@ def load_pretrained(
         >>> loaded.apply(loaded.params, batches[0]).shape
         (32, 32)
     """
-    if packed_file.read_format(path) in packed_layers.FORMATS:
+    if packed_file.read_format(path) in policy_names.LAYERS_FORMATS:
+        from . import packed_layers  # late: only the papers' models quantize in their layers
+
         return packed_layers.load(path, apply)
     if apply is not None:
         return load_weights(path, apply, like)
@@ -90,7 +92,7 @@ def load_weights(
     if isinstance(apply, QuantizedNetwork):
         apply = find_function(apply).function
     function = as_function(apply)
-    if isinstance(function, ModuleFunction) and (like is None or equinox_modules.is_state(like)):
+    if isinstance(function, ModuleFunction) and (like is None or equinox_states.is_state(like)):
         # An NNX or Equinox module is its own template; `like` can only be an Equinox state here.
         function, params, notes = _module_file.read(path, function.with_state(like))
     else:

@@ -20,16 +20,16 @@ import jax
 import jax.numpy as jnp
 
 from ...guards import user_warnings
+from ...jax_tools import current_trace
 from ...jax_tools.trees import count_bytes, join, named_leaves
 from .. import _serialization
-from .._tracing import convolutions, eager
-from .._tracing.call import run_call
+from .._tracing import convolutions
 from .._tracing.stored import StoredInFormat, is_stored
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..files import network_file
 from ..fusion.inference import Inference
 from ..fusion.program import fuse
-from ..in_layers.sites import is_deployed_by_layers
+from ..in_layers.layer_variables import is_deployed_by_layers
 from ..modules import linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
 from ..qat import QuantizedNetwork, find_function, quantize
@@ -224,6 +224,8 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
             )
             return function(substituted, *inputs, **keywords)
 
+        from .._tracing.call import run_call  # late: a call that is traced whole needs none of it
+
         return run_call(quantized_weights, (inputs, keywords), call_function)
 
     return apply
@@ -238,7 +240,7 @@ def _can_run_eagerly(quantized_weights: Mapping[str, Any]) -> bool:
         for weight in quantized_weights.values()
         if is_stored(weight)
     )
-    return bool(quantized_weights) and not needs_jaxpr and eager.is_eager()
+    return bool(quantized_weights) and not needs_jaxpr and current_trace.is_eager()
 
 
 def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -21,27 +21,12 @@ import jax.numpy as jnp
 from ...jax_tools.trees import named_leaves
 from ...replicas.copies import average_copies
 from ..files import model_size, packing, policy_description
-from ..files.policy_names import CUSTOM
+from ..files.policy_names import CUSTOM, LAYERS_FORMAT, LAYERS_FORMATS
 from ..fusion.inference import Inference
-from ..in_layers.sites import (
-    CLIPS,
-    deploy_variables,
-    find_float_weights,
-    has_codes,
-    sites_of,
-    split_clips,
-)
+from ..in_layers.layer_variables import CLIPS, has_codes
+from ..in_layers.sites import deploy_variables, find_float_weights, sites_of, split_clips
 from ..modules import frameworks, named_policies
 from .network import PretrainedNetwork, Report
-
-FORMAT = "gossamer-quantized-layers-1"
-# The speech models' own files hold the same variables, beside a configuration and a vocabulary.
-_SPEECH_FORMATS = (
-    *(f"gossamer-recognizer-{n}" for n in (1, 2, 3, 4)),
-    *(f"gossamer-language-model-{n}" for n in (1, 2, 3)),
-    *(f"gossamer-hybrid-{n}" for n in (1, 2)),
-)
-FORMATS = *_SPEECH_FORMATS, FORMAT  # all that `load` accepts
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -62,7 +47,7 @@ class PackedLayers(PretrainedNetwork):
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """See `PretrainedNetwork.save`."""
-        header = {"format": FORMAT, "policy": policy_description.name_policy(self.module)}
+        header = {"format": LAYERS_FORMAT, "policy": policy_description.name_policy(self.module)}
         header |= policy_description.make_header(self.module, self.params)
         packing.write(path, self.params, header)
 
@@ -104,7 +89,7 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
         return name, policy, variables
 
     kind = "quantized network"
-    name, policy, variables = packing.read(path, FORMATS, kind, "check the path", build)
+    name, policy, variables = packing.read(path, LAYERS_FORMATS, kind, "check the path", build)
     if name is None:
         raise ValueError(
             f"{os.fspath(path)}: the file holds a speech model in float. Open it with "
@@ -123,8 +108,8 @@ def load(path: str | os.PathLike[str], model: Any) -> PackedLayers:
 
 
 def _read_name(header: dict[str, str]) -> str | None:
-    """Returns the name of the policy, which each of the `FORMATS` keeps in another place."""
-    if header["format"] == FORMAT:
+    """Returns the name of the policy, which each of the `LAYERS_FORMATS` keeps in another place."""
+    if header["format"] == LAYERS_FORMAT:
         return header["policy"]
     # A speech model's file has it in an entry of its own, or in its configuration.
     if "quantize" in header:

@@ -24,13 +24,13 @@ from .._tracing.stored import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import Grid, Recipe, is_trainable, of_stored, register_with_flax
 from ..dequantization import as_floats, warn_of_split_groups
-from ..in_layers.sites import CLIPS
-from ..modules import equinox_modules, frameworks, marks, named_policies, seen_calls
+from ..in_layers.layer_variables import CLIPS
+from ..modules import equinox_states, frameworks, marks, named_policies, seen_calls
 from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import dequantize_tree, is_quantized
 from ..qat import QuantizedNetwork, find_function
 from ..scaled_weights import as_scaled, share_global_scales
-from . import batch_statistics, packed_layers
+from . import batch_statistics
 from .network import PretrainedNetwork, describe
 
 
@@ -290,13 +290,14 @@ def _pack_if_named_policy(model: Any, params: Any, clips: Clips | None) -> Pretr
     `model` is the quantized module, or a packed one, whose `params` are then the default. Returns
     None for any other model, and if `clips` are passed, which `attach_roundings` then rejects.
     """
-    if isinstance(model, packed_layers.PackedLayers):
-        if params is None:
-            params = model.params
-        model = model.module
-    module = named_policies.find_quantized(model)
+    is_network = isinstance(model, PretrainedNetwork)
+    module = named_policies.find_quantized(model.function if is_network else model)
     if module is None or clips:
         return None
+    from . import packed_layers  # late: only the papers' models quantize in their layers
+
+    if is_network and params is None:
+        params = model.params
     return packed_layers.pack(module, params or {})
 
 
@@ -387,7 +388,7 @@ def _attach_to_module(function: ModuleFunction, params: Any) -> tuple[ModuleFunc
     """
     if has_weights(params):
         return function, params
-    if equinox_modules.is_state(params):
+    if equinox_states.is_state(params):
         function = function.with_state(params)
     elif params is not None:
         raise ValueError(

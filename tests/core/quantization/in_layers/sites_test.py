@@ -6,7 +6,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.in_layers.sites import CALIBRATION, CLIPS, quantize_site, site_name
+from gossamer.core.quantization.in_layers.layer_variables import CLIPS
+from gossamer.core.quantization.in_layers.sites import CALIBRATION, quantize_site, site_name
 from gossamer.core.quantization.learned_clipping import pact_plus
 from gossamer.core.quantization.policy import Policy
 from gossamer.core.quantization.quantizers import fixed
