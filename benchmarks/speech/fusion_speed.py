@@ -34,7 +34,7 @@ import threadpoolctl
 from gossamer.benchmarks._harness import fusion_networks, peers, plain_errors
 from gossamer.benchmarks._harness.fusion_networks import Model, Networks
 from gossamer.benchmarks._harness.turns import alternate
-from gossamer.core.kernels.cpp import library as native
+from gossamer.core.kernels.cpp import library, numpy_calls
 from gossamer.speech import audio
 from gossamer.speech.config import bundled, language_model, transducer
 from gossamer.speech.config.run import SpeechConfig
@@ -124,7 +124,7 @@ def main() -> None:
 
 def use_one_thread() -> None:
     """Limits the native kernels and BLAS to one thread; refuses to go on without the kernels."""
-    if native.load() is None:
+    if library.load() is None:
         raise ValueError("This benchmark needs the native kernels; reinstall with a C++ compiler.")
     os.environ["OMP_NUM_THREADS"] = "1"  # the native kernels read it at each call
     threadpoolctl.threadpool_limits(1)
@@ -251,8 +251,8 @@ def print_floor(
     """Prints the least real-time factor of each 4-bit network, and the calls that it counts."""
     memory = np.ones(256 << 20, np.uint8)  # larger than the caches
     # One of the encoder's matrices, 0.8 MB, times five seconds of frames.
-    x, weight = np.ones((256, 640), np.float32), native.pack(np.ones((640, 2560), np.int8), 4)
-    probes = {"read": memory.max, "multiply": lambda: native.multiply(x, weight)}
+    x, weight = np.ones((256, 640), np.float32), numpy_calls.pack(np.ones((640, 2560), np.int8), 4)
+    probes = {"read": memory.max, "multiply": lambda: numpy_calls.multiply(x, weight)}
     seconds = {
         name: min(alternate({name: run}, 20, clock=clock)[name]) for name, run in probes.items()
     }

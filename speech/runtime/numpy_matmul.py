@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core.kernels.cpp import library as native
+from ...core.kernels.cpp import library, numpy_calls
 from ...core.quantization.files.packed_file import Coded
 
 # From this many rows on, a float LSTM step is faster in BLAS, which reads the weight once for all
@@ -82,17 +82,17 @@ class Weight:
         self._stored = stored
         # The number of groups of inputs that have their own scales; 0 for a float weight.
         self._groups = len(np.atleast_2d(stored.scale)) if isinstance(stored, Coded) else 0
-        self._is_native = self._groups > 0 and native.load() is not None
+        self._is_native = self._groups > 0 and library.load() is not None
         if isinstance(stored, Coded) and self._groups > 1:
             # The kernels need groups of equal size, a multiple of four.
             self._is_native &= len(stored.codes) % (4 * self._groups) == 0
         # The codes in the kernels' layout, by the number of separately scaled parts of the input.
-        self._packed: dict[int, list[native.Packed]] = {}
+        self._packed: dict[int, list[numpy_calls.Packed]] = {}
         # Prepared kernel calls, by the input's quantizer; a layer always passes the same one. The
         # key of a matmul is the bytes of its input's scales. The key of an LSTM recurrence is the
         # hidden state's (scale, lowest code, highest code), or () if that state is float.
-        self._matmul_calls: dict[bytes, list[native.Projection]] = {}
-        self._lstm_calls: dict[tuple[float, ...], native.Recurrence] = {}
+        self._matmul_calls: dict[bytes, list[numpy_calls.Projection]] = {}
+        self._lstm_calls: dict[tuple[float, ...], numpy_calls.Recurrence] = {}
 
     def __getstate__(self) -> dict[str, object]:
         """Leaves out the prepared calls, whose addresses hold only in this process."""
@@ -102,7 +102,7 @@ class Weight:
         """``x W + b``; the kernel for quantized weights first quantizes each row of `x` to int8."""
         if not self._is_native:
             return x @ self._numbers + bias
-        return native.project(x, self._pack(1)[0], self._scale, bias)
+        return numpy_calls.project(x, self._pack(1)[0], self._scale, bias)
 
     def multiply(self, x: Value) -> np.ndarray:
         """``x W``, ``[rows, in] -> [rows, out]``.
@@ -115,17 +115,17 @@ class Weight:
             if not self._is_native:
                 return float_inputs @ self._numbers
             # The kernel dequantizes the weight; `rounds=False` leaves the inputs in float.
-            return native.project(float_inputs, self._pack(1)[0], self._scale, rounds=False)
+            return numpy_calls.project(float_inputs, self._pack(1)[0], self._scale, rounds=False)
         # Each part of `x` has its own scale, so it needs its own matmul: x W = x1 W1 + x2 W2.
         multiply_first_part, *other_calls = self._prepare_matmul_calls(x.scale)
         if not other_calls:
             # `x.whole` holds the integers, and `CODE_INPUTS` tells the kernel so.
-            return multiply_first_part(x.whole, native.CODE_INPUTS)
+            return multiply_first_part(x.whole, library.CODE_INPUTS)
         width = x.whole.shape[1] // len(x.scale)
-        total = multiply_first_part(x.whole[:, :width], native.CODE_INPUTS)
+        total = multiply_first_part(x.whole[:, :width], library.CODE_INPUTS)
         for part, multiply_part in enumerate(other_calls, start=1):
             part_codes = x.whole[:, part * width : (part + 1) * width]
-            total += multiply_part(part_codes, native.CODE_INPUTS)
+            total += multiply_part(part_codes, library.CODE_INPUTS)
         return total
 
     def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
@@ -141,7 +141,7 @@ class Weight:
         """
         # The native kernel has two modes: all float, which beats BLAS only for a few rows, and all
         # integer, for a weight with one group of scales.
-        if site is None and native.load() is not None and z.shape[1] < _MIN_BLAS_ROWS:
+        if site is None and library.load() is not None and z.shape[1] < _MIN_BLAS_ROWS:
             outputs, *last = self._prepare_lstm_call(None)(z, *state)
             return outputs, State(*last)
         if site is not None and self._is_native and self._groups == 1:
@@ -156,7 +156,7 @@ class Weight:
             outputs[frame] = state.hidden
         return outputs, state
 
-    def _prepare_matmul_calls(self, scales: np.ndarray) -> list[native.Projection]:
+    def _prepare_matmul_calls(self, scales: np.ndarray) -> list[numpy_calls.Projection]:
         """Returns a cached integer matmul for each separately scaled part of the input.
 
         For a weight ``[512, out]`` and two input `scales`, the first multiplies by the weight's
@@ -167,12 +167,12 @@ class Weight:
             weight_blocks = self._pack(len(scales))
             self._matmul_calls[key] = [
                 # An integer sum is scaled by the input's scale times the weight's.
-                native.Projection(block, input_scale * self._scale)
+                numpy_calls.Projection(block, input_scale * self._scale)
                 for block, input_scale in zip(weight_blocks, scales, strict=True)
             ]
         return self._matmul_calls[key]
 
-    def _prepare_lstm_call(self, site: Site | None) -> native.Recurrence:
+    def _prepare_lstm_call(self, site: Site | None) -> numpy_calls.Recurrence:
         """Returns a cached native function that runs an LSTM with this recurrent weight.
 
         It multiplies in integers if `site` quantizes the hidden state, and in float for None.
@@ -181,12 +181,14 @@ class Weight:
         if key in self._lstm_calls:
             return self._lstm_calls[key]
         if site is None:
-            self._lstm_calls[key] = native.Recurrence(self._numbers)
+            self._lstm_calls[key] = numpy_calls.Recurrence(self._numbers)
         else:
             (packed_weight,) = self._pack(parts=1)
             output_scale = site.scale * self._scale[0]  # the hidden state's times the weight's
             hidden_quantizer = float(1 / site.scale), float(site.low), float(site.high)
-            self._lstm_calls[key] = native.Recurrence(packed_weight, hidden_quantizer, output_scale)
+            self._lstm_calls[key] = numpy_calls.Recurrence(
+                packed_weight, hidden_quantizer, output_scale
+            )
         return self._lstm_calls[key]
 
     @functools.cached_property
@@ -201,12 +203,12 @@ class Weight:
         shape = self._groups, self._stored.codes.shape[1]
         return np.ascontiguousarray(np.broadcast_to(self._stored.scale, shape))
 
-    def _pack(self, parts: int) -> list[native.Packed]:
+    def _pack(self, parts: int) -> list[numpy_calls.Packed]:
         """The codes in the kernels' layout, split into `parts` equal blocks of inputs; cached."""
         assert isinstance(self._stored, Coded)
         codes, _, bits = self._stored
         if parts not in self._packed:
-            self._packed[parts] = [native.pack(part, bits) for part in np.split(codes, parts)]
+            self._packed[parts] = [numpy_calls.pack(part, bits) for part in np.split(codes, parts)]
         return self._packed[parts]
 
 

@@ -12,7 +12,7 @@ import soundfile
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
 from gossamer.cli.search import load_options, parse_search
-from gossamer.core.kernels.cpp import library
+from gossamer.core.kernels.cpp import library, numpy_calls
 from gossamer.core.quantization.files.packed_file import Coded
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.recognizers.transducer import recognizer
@@ -93,13 +93,13 @@ def test_bundled_models_multiply_packed_weights_in_machine_code(
     name, matrices, monkeypatch, capsys
 ):
     multiplied, unpacked = set(), []
-    project, numbers = library._project, Coded.numbers.fget
+    project, numbers = numpy_calls._project, Coded.numbers.fget
 
     def note_product(x, weight, *others):
         multiplied.add(weight.lines.ctypes.data)
         return project(x, weight, *others)
 
-    monkeypatch.setattr(library, "_project", note_product)
+    monkeypatch.setattr(numpy_calls, "_project", note_product)
     monkeypatch.setattr(Coded, "numbers", property(lambda x: unpacked.append(x) or numbers(x)))
     trunk._read.cache_clear()
     assert main(["transcribe", "--model", name, PATH]) == 0

@@ -1,1 +1,1 @@
-"""The native kernels: their C++ sources, the `library` that is built of them, and its `calls`."""
+"""The native kernels: their C++ sources, their loader, and their calls from JAX and NumPy."""

@@ -21,7 +21,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import mosaic
-from ..cpp.library import WIDE
+from ..cpp.lines import WIDE
 from ..mosaic import LANES, THREADS, WARPS
 from .layout import GROUP
 from .operands import Format, Operands

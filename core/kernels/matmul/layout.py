@@ -15,8 +15,7 @@ import numpy as np
 from jax.typing import DTypeLike
 
 from ...jax_tools.accelerators import unfused
-from ..cpp import library
-from ..cpp.library import WIDE
+from ..cpp.lines import WIDE, pack_lines
 
 GROUP = 32  # inputs that share a step
 
@@ -31,7 +30,7 @@ class PackedCodes:
     """
 
     lines: jax.Array
-    """``[..., blocks, lines, 64]`` uint8, see `library.pack`."""
+    """``[..., blocks, lines, 64]`` uint8, see `pack_lines`."""
     shape: tuple[int, ...] = field(metadata={"static": True})
     """The shape of the unpacked codes."""
     bits: int = field(metadata={"static": True})
@@ -55,7 +54,7 @@ class PackedCodes:
             steps = steps.reshape(*steps.shape[:-1], -1, block_width)  # [..., groups, blocks, 32]
             steps = steps.swapaxes(-2, -3)
         if isinstance(codes, np.ndarray):  # needs no compiling
-            return cls(jnp.asarray(library.pack_lines(codes, bits, np)), codes.shape, bits, steps)
+            return cls(jnp.asarray(pack_lines(codes, bits, np)), codes.shape, bits, steps)
         return cls(_lines(codes, bits, jnp), codes.shape, bits, steps)
 
     @property
@@ -229,4 +228,4 @@ class PackedWithCopy(PackedCodes):
         return self.unpacked
 
 
-_lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
+_lines = jax.jit(pack_lines, static_argnums=(1, 2))

@@ -13,7 +13,7 @@ import jax.numpy as jnp
 from jax.experimental import pallas
 from jax.experimental.pallas import tpu as pallas_tpu
 
-from ..cpp.library import LINE, WIDE
+from ..cpp.lines import LINE, WIDE
 from .layout import GROUP
 from .operands import Format, Operands
 

@@ -42,7 +42,7 @@ from jax.tree_util import Partial
 from ...jax_tools.jaxprs import WEIGHT_BASIS
 from ...jax_tools.lasting_derivatives import lasting_jvp
 from ...kernels import integers
-from ...kernels.cpp import library
+from ...kernels.cpp.lines import WIDE
 from ...kernels.matmul import packed
 from ...kernels.matmul.layout import GROUP, PackedCodes
 from ...kernels.matmul.operands import Source
@@ -590,7 +590,7 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
     """
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
     # The outputs of one packed block: 16 at 8 bits, and 32 at 4 bits.
-    block_width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
+    block_width = 8 // codes.bits * WIDE if isinstance(codes, PackedCodes) else 1
     first_block, last_block = int(columns.min()) // block_width, int(columns.max()) // block_width
     blocks = slice(first_block, last_block + 1)
     output_range = slice(blocks.start * block_width, min(blocks.stop * block_width, outputs))

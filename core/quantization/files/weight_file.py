@@ -3,7 +3,7 @@
 The header has the format, the SHA-256 of everything else, and under "contents" each weight's
 metadata in JSON. A weight's tensors are named by its path plus these suffixes:
 
-    .lines      codes of 4 or 8 bits in the native kernels' layout, see `kernels.cpp.library.pack`
+    .lines      codes of 4 or 8 bits in the native kernels' layout, see `kernels.cpp.lines`
     .codes      or codes packed as by `integers.pack`: those of convolutions, and narrower ones
     .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`

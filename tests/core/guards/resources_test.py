@@ -14,7 +14,7 @@ import pytest
 from gossamer.cli import benchmark_scripts
 from gossamer.core.asynchrony import rounds
 from gossamer.core.guards import resources
-from gossamer.core.kernels.cpp import library
+from gossamer.core.kernels.cpp import numpy_calls
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.training import engines, host_memory, readers
 from gossamer.speech.corpora.synthetic import synthetic_corpus
@@ -115,7 +115,7 @@ def test_data_loader_processes_fit_the_limits(
 def test_other_defaults_follow_the_limits(join_cgroup, monkeypatch, tmp_path, limits, cores, gib):
     join_cgroup({"": limits})
     monkeypatch.delenv("OMP_NUM_THREADS", raising=False)
-    assert library._cores() == cores
+    assert numpy_calls._cores() == cores
     assert runpy.run_module("gossamer.cli.node")["_Arguments"].cpus == cores
     host = benchmark_scripts.describe_host()
     assert (host["cores"], host["memory"]) == (str(cores), f"{gib} GiB")

@@ -14,7 +14,8 @@ from ml_dtypes import bfloat16
 from scipy.linalg import hadamard
 from scipy.special import expit, ndtr, softmax
 
-from gossamer.core.kernels.cpp import library
+from gossamer.core.kernels.cpp import library, numpy_calls
+from gossamer.core.kernels.cpp.lines import LINE
 from gossamer.speech.runtime.numpy_matmul import Site, State, Weight
 
 from .emulation import prepare_emulation
@@ -93,7 +94,9 @@ def check(products, monkeypatch):
             x, w = draw(0, low, high, rows, inputs), draw(1, -most - 1, most, inputs, outputs)
             x[0], x[-1], w[:, 0], w[:, -1] = high, low, most, -most - 1
             expected = (x @ w).astype(np.float32)  # rounded once
-            np.testing.assert_array_equal(library.multiply(x, library.pack(w, bits)), expected)
+            np.testing.assert_array_equal(
+                numpy_calls.multiply(x, numpy_calls.pack(w, bits)), expected
+            )
         for rows, inputs, outputs, groups in (
             (1, 36, 3, 1),
             (2, 7, 40, 1),
@@ -126,13 +129,13 @@ def check_epilogues(kernels):
         activation, (bits, steps), rows, kind = case
         x, residual = np.float32(draw(2, -7, 7, rows, 32)), np.float32(draw(3, -5, 5, rows, 71))
         x[-1], residual[0, :6] = 0, [np.nan, np.inf, 1e30, -1e30, 200, -200]
-        y, lines = np.empty_like(residual), library.pack(codes, bits).lines
+        y, lines = np.empty_like(residual), numpy_calls.pack(codes, bits).lines
         arrays = (array.ctypes.data for array in (y, bias, residual))
         epilogue = ctypes.create_string_buffer(struct.pack("3Pifi", *arrays, 71, 2**-6, activation))
         sizes = bits, 32, 71, 32, ctypes.addressof(epilogue)
-        weight = library._Weight(lines.ctypes.data, steps, None, None, *sizes)
-        inputs = library._Inputs(x.ctypes.data, None, rows, kind, 1)
-        kernels.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+        weight = numpy_calls._Weight(lines.ctypes.data, steps, None, None, *sizes)
+        inputs = numpy_calls._Inputs(x.ctypes.data, None, rows, kind, 1)
+        kernels.project_alone(ctypes.byref(weight), ctypes.byref(inputs), numpy_calls._at(y), 1)
         expected = activations[activation]((x @ codes + bias) / 64 + residual)
         np.testing.assert_allclose(y, expected, rtol=3e-7, atol=1e-6, err_msg=str(case))
 
@@ -144,7 +147,7 @@ def check_layer_norm(kernels):
         x[0] = 7
         numbers, y = np.float32(x), np.empty(x.shape, np.float32)
         layer = struct.pack("2Pif", scale.ctypes.data, bias.ctypes.data, width, 0.25)
-        kernels.normalize(layer, library._at(numbers), rows, library._at(y), None)
+        kernels.normalize(layer, numpy_calls._at(numbers), rows, numpy_calls._at(y), None)
         standard = (x - x.mean(1)[:, None]) / np.sqrt(x.var(1)[:, None] + 0.25)
         np.testing.assert_allclose(y, standard * scale + bias, atol=1e-5)
 
@@ -162,7 +165,7 @@ def check_numbers(bits, rows, inputs, outputs, groups):
     scale = random.uniform(1, 2, (groups, outputs)).astype(np.float32) / 2**bits
     bias, numbers = random.normal(size=outputs), w * np.repeat(scale, inputs // groups, axis=0)
     for rounds, seen in ((True, np.multiply(*by_row(x))), (False, x)):
-        found = library.project(x, library.pack(w, bits), scale, bias, rounds=rounds)
+        found = numpy_calls.project(x, numpy_calls.pack(w, bits), scale, bias, rounds=rounds)
         # Sums of up to 448 terms near one, each rounded to 2^-24 of some 30.
         np.testing.assert_allclose(found, seen @ numbers + bias, atol=5e-5)
 
@@ -171,9 +174,9 @@ def check_steps(products):
     """Smoothed and rotated rows, and rows of codes, times codes with steps: exactly."""
     codes, steps = draw(0, -8, 7, 96, 64), draw(1, -15, 15, 3, 64)
     codes[:, :2], steps[:, 0], steps[:, 1] = -8, 15, -15
-    whole, lines = codes * np.repeat(steps, 32, axis=0), library.pack(codes, 4).lines
+    whole, lines = codes * np.repeat(steps, 32, axis=0), numpy_calls.pack(codes, 4).lines
     steps = np.ascontiguousarray(steps.reshape(3, 2, 32).swapaxes(0, 1), np.int8)
-    weight = library._Weight(lines.ctypes.data, steps.ctypes.data, None, None, 4, 96, 64, 96)
+    weight = numpy_calls._Weight(lines.ctypes.data, steps.ctypes.data, None, None, 4, 96, 64, 96)
     smoothing = np.float32(2.0 ** draw(2, -1, 1, 96))
     for rows in (1, *range(16, 30), 32, 33, 49):  # every number of rows in the last tile
         x, y = np.float32(draw(3, -128, 127, rows, 96)), np.empty((rows, 64), np.float32)
@@ -186,8 +189,10 @@ def check_steps(products):
             (library.CODE_INPUTS, x @ whole),
             (library.FLOAT_INPUTS, x @ whole),
         ):
-            inputs = library._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
-            products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+            inputs = numpy_calls._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
+            products.project_alone(
+                ctypes.byref(weight), ctypes.byref(inputs), numpy_calls._at(y), 1
+            )
             np.testing.assert_array_equal(y, expected)
     check_padding()
 
@@ -195,14 +200,14 @@ def check_steps(products):
 def check_rotations(products):
     """Hadamard transforms of the sizes that run in registers, and of a larger one."""
     x, codes = np.float32(draw(0, -99, 99, 3, 1024)), draw(1, -8, 7, 1024, 5)
-    smoothing, lines = np.float32(2.0 ** draw(2, -1, 1, 1024)), library.pack(codes, 4).lines
-    weight = library._Weight(lines.ctypes.data, None, None, None, 4, 1024, 5, 1024)
+    smoothing, lines = np.float32(2.0 ** draw(2, -1, 1, 1024)), numpy_calls.pack(codes, 4).lines
+    weight = numpy_calls._Weight(lines.ctypes.data, None, None, None, 4, 1024, 5, 1024)
     for size in 64, 128, 512:
         rotated = np.float32((x * smoothing).reshape(-1, size) @ hadamard(size))
         rounded, scale = by_row(rotated.reshape(x.shape))
         arrays, y = (x.ctypes.data, smoothing.ctypes.data), np.empty((3, 5), np.float32)
-        inputs = library._Inputs(*arrays, 3, library.ROUNDED_INPUTS, size)
-        products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+        inputs = numpy_calls._Inputs(*arrays, 3, library.ROUNDED_INPUTS, size)
+        products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), numpy_calls._at(y), 1)
         np.testing.assert_array_equal(y, np.float32(rounded @ codes) * scale)
 
 
@@ -211,7 +216,9 @@ def check_padding():
     x, w, bias = draw(0, -8, 7, 6, 40), draw(1, -8, 7, 40, 35), np.float32(draw(2, -9, 9, 35))
     x[[1, 4, 5]], x[3, :-1] = 0, 0
     for rows in x, 0 * x:
-        found = library.project(rows, library.pack(w, 4), np.ones((1, 35)), bias, rounds=False)
+        found = numpy_calls.project(
+            rows, numpy_calls.pack(w, 4), np.ones((1, 35)), bias, rounds=False
+        )
         np.testing.assert_array_equal(found, rows @ w + bias[None])
 
 
@@ -225,15 +232,15 @@ def check_convolution(kernels):
         codes, steps = draw(1, -most - 1, most, 64, 40), draw(2, -15, 15, 2, 64)
         codes[:, 0], codes[:, 1], steps[:, :2] = most, -most - 1, 15
         whole = codes * np.repeat(steps[:, :40], 32, axis=0) if bits == 4 else codes
-        lines, scales = library.pack(codes, bits).lines, np.float32(draw(3, 1, 4, 40))
+        lines, scales = numpy_calls.pack(codes, bits).lines, np.float32(draw(3, 1, 4, 40))
         steps = np.ascontiguousarray(steps.reshape(2, 2, 32).swapaxes(0, 1), np.int8)
         arrays = lines.ctypes.data, steps.ctypes.data, scales.ctypes.data, None
-        weight = library._Weight(*arrays, bits, 64, 40, 64)
+        weight = numpy_calls._Weight(*arrays, bits, 64, 40, 64)
         arrays, axes = (x, smoothing, taps), (1, 1, 1, 0, 1, 15, 14, 1, 0, 1)
         pointers = (array.ctypes.data for array in arrays)
         images = struct.pack("3P14i?15x", *pointers, 1, 32, 2, 32, *axes, by_pixel)
         y = np.empty((14, 40), np.float32)
-        kernels.convolve(ctypes.byref(weight), images, library._at(y), None)
+        kernels.convolve(ctypes.byref(weight), images, numpy_calls._at(y), None)
         seen = np.multiply(*by_row(rotated.reshape(-1, 32 if by_pixel else 64))).reshape(14, 64)
         expected = seen @ whole * scales
         assert np.all(np.abs(y - expected) <= 1e-6 * np.abs(expected).max(1, keepdims=True))
@@ -246,16 +253,16 @@ def convolve_sequence(kernels, x, taps, bits, *, by_pixel, has_codes):
     codes, steps = draw(1, -most - 1, most, inputs, 40), draw(2, -15, 15, inputs // 32, 64)
     codes[:, 0], codes[:, 1], steps[:, :2] = most, -most - 1, 15
     whole = codes * np.repeat(steps[:, :40], 32, axis=0) if bits == 4 else codes
-    lines = library.pack(codes, bits).lines
+    lines = numpy_calls.pack(codes, bits).lines
     steps = np.ascontiguousarray(steps.reshape(-1, 2, 32).swapaxes(0, 1), np.int8)
     arrays = lines.ctypes.data, steps.ctypes.data, None, None
-    weight = library._Weight(*arrays, bits, inputs, 40, inputs)
+    weight = numpy_calls._Weight(*arrays, bits, inputs, 40, inputs)
     arrays = np.float32(x), np.ones(inputs, np.float32), np.int32([[0, i] for i in range(taps)])
     sizes, axes = (1, channels, taps, 1), (1, 1, 1, 0, 1, pixels, patches, 1, 0, 1)
     pointers = (array.ctypes.data for array in arrays)
     images = struct.pack("3P14i?i?7x", *pointers, *sizes, *axes, by_pixel, 0, has_codes)
     y = np.empty((patches, 40), np.float32)
-    kernels.convolve(ctypes.byref(weight), images, library._at(y), None)
+    kernels.convolve(ctypes.byref(weight), images, numpy_calls._at(y), None)
     return y, whole
 
 
@@ -328,7 +335,7 @@ def test_amx_gives_the_bits_of_vnni_which_serves_if_linux_refuses(emulate, tmp_p
     x[20, 0] = np.nan
     # Enough for two threads, each of which must configure its registers, and for two chunks.
     rows, codes = draw(0, -128, 127, 200, 4100), draw(1, -128, 127, 4100, 50)
-    monkeypatch.setattr(library, "_cores", lambda: 2)
+    monkeypatch.setattr(numpy_calls, "_cores", lambda: 2)
     convolved = {True: [], False: []}
     for is_refused, results in convolved.items():
         # A library asks once, so each answer needs a copy.
@@ -336,7 +343,7 @@ def test_amx_gives_the_bits_of_vnni_which_serves_if_linux_refuses(emulate, tmp_p
         ctypes.c_bool.in_dll(kernels, "amx_is_refused").value = is_refused
         products = ctypes.c_int.in_dll(kernels, "amx_products")
         monkeypatch.setattr(library, "load", lambda kernels=kernels: kernels)
-        found = library.multiply(rows, library.pack(codes, 8))
+        found = numpy_calls.multiply(rows, numpy_calls.pack(codes, 8))
         np.testing.assert_array_equal(found, np.float32(rows @ codes))
         assert (products.value == 0) == is_refused
         check_steps(kernels)
@@ -357,21 +364,21 @@ def test_a_recursion_is_that_of_numpy(monkeypatch):
     state = State(*np.random.default_rng(3).uniform(-1, 1, (2, 3, 24)).astype(np.float32))
     site = Site(np.float32(1 / 7), -7, 7)
     expected, last = Weight(codes * scale).recur(z, site, state)
-    packed, options = library.pack(codes, 4), {"site": (7.0, -7.0, 7.0)}
-    found, *ours = library.run_lstm(z, packed, *state, scale=scale * site.scale, **options)
+    packed, options = numpy_calls.pack(codes, 4), {"site": (7.0, -7.0, 7.0)}
+    found, *ours = numpy_calls.run_lstm(z, packed, *state, scale=scale * site.scale, **options)
     np.testing.assert_allclose(found, expected, atol=2e-6)
     np.testing.assert_allclose(ours, last, atol=2e-6)
 
-    found, *ours = library.run_lstm(z, codes * scale, *state)
+    found, *ours = numpy_calls.run_lstm(z, codes * scale, *state)
     monkeypatch.setattr(library, "load", lambda: None)
     expected, last = Weight(codes * scale).recur(z, None, state)
     np.testing.assert_allclose(found, expected, atol=2e-6)
     np.testing.assert_allclose(ours, last, atol=2e-6)
 
 
-@pytest.mark.parametrize(("inputs", "boundary"), [(5, library.LINE), (2048, library.HUGE_PAGE)])
+@pytest.mark.parametrize(("inputs", "boundary"), [(5, LINE), (2048, numpy_calls.HUGE_PAGE)])
 def test_packed_weights_are_aligned(inputs, boundary):
-    lines = library.pack(np.ones((inputs, 2048), np.int8), 8).lines
+    lines = numpy_calls.pack(np.ones((inputs, 2048), np.int8), 8).lines
     assert lines.ctypes.data % boundary == 0
 
 
@@ -379,7 +386,7 @@ def test_layout_of_four_bits():
     """Two outputs in a byte, 16 apart; four inputs of an output side by side; codes plus eight."""
     codes = np.zeros((5, 17), int)
     codes[1, 0], codes[1, 16], codes[4, 2] = 3, -8, 7
-    (block,) = library.pack(codes, 4).lines
+    (block,) = numpy_calls.pack(codes, 4).lines
     assert block.shape == (2, 64)
     assert (block[0, 1], block[1, 8]) == (11 | 0 << 4, 15 | 8 << 4)
     assert np.sum(block != 0x88) == 2
@@ -387,7 +394,7 @@ def test_layout_of_four_bits():
 
 @needs_library
 def test_no_pointer_is_passed_of_what_does_not_fit():
-    weight, x, scale = library.pack(draw(0, -7, 7, 24, 5), 4), np.ones((2, 24)), np.ones((2, 5))
+    weight, x, scale = numpy_calls.pack(draw(0, -7, 7, 24, 5), 4), np.ones((2, 24)), np.ones((2, 5))
     for arguments, name in (
         ((x[:, 1:], weight, scale), "x"),
         ((x, weight, scale[:, 1:]), "scale"),
@@ -397,9 +404,11 @@ def test_no_pointer_is_passed_of_what_does_not_fit():
         ((x, weight._replace(lines=np.int32(weight.lines)), scale), "weight"),
     ):
         with pytest.raises(ValueError, match=f"`{name}` must"):
-            library.project(*arguments)
+            numpy_calls.project(*arguments)
     with pytest.raises(ValueError, match="`hidden` must have the shape"):
-        library.run_lstm(np.ones((3, 2, 16)), np.ones((4, 16)), np.ones((1, 4)), np.ones((2, 4)))
+        numpy_calls.run_lstm(
+            np.ones((3, 2, 16)), np.ones((4, 16)), np.ones((1, 4)), np.ones((2, 4))
+        )
 
 
 @pytest.mark.skipif(not Path("/proc/cpuinfo").exists(), reason="needs the flags that Linux lists")
