@@ -28,7 +28,7 @@ sys.exit(status)
         "core/depthwise_test.py",
         "core/kernels/cpp/library_test.py",
         "core/layers/attention_test.py",
-        "core/layers/native_recurrence_test.py",
+        "core/layers/recurrence_kernel_test.py",
         "core/quantization/_tracing/cpu_rewrites/attention_test.py",
         "core/quantization/convolution_test.py",
         "core/kernels/matmul/layout_test.py",
