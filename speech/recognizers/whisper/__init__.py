@@ -1,4 +1,4 @@
 """Transcription with Whisper in 4, 8 or 32 bits; `speech.load` is the way in.
 
-`recognizer` is the file to read first. docs/design.md has a map of the main files of Whisper.
+`recognizer` is the file to read first.
 """
