@@ -89,6 +89,8 @@ class Loader(ReadAhead):
 
         States of releases up to 0.11.0 have no arguments to compare.
         """
+        if "position" in state:  # the name in the checkpoints of hybrids that these releases began
+            state = {"next_index": state["position"]}
         stored = state.get("arguments", self._checksums)  # a checksum for each argument's name
         names = sorted(stored.keys() | self._checksums.keys()) if self._checksums else []
         differing = [f"`{name}`" for name in names if stored.get(name) != self._checksums.get(name)]

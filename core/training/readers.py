@@ -58,7 +58,6 @@ class ReadAhead(grain.DatasetIterator):
         load: returns the arrays of a batch. Threads call it at once, and processes get a copy.
         num_readers: at most; 0 reads in the calling thread.
         length: the number of batches.
-        state_key: the name of the next number in a checkpoint; by default grain's.
         copies: whether processes may get a copy of `load`.
     """
 
@@ -68,13 +67,12 @@ class ReadAhead(grain.DatasetIterator):
         num_readers: int,
         *,
         length: int = sys.maxsize,
-        state_key: str = "next_index",
         copies: bool = True,
     ):
         """Sets up reading by threads at batch 0; they start with the first `next`."""
         super().__init__()
         self._read, self._num_readers = load, num_readers
-        self._length, self._state_key = length, state_key
+        self._length = length
         # Processes pay off only if there may be more of them than threads.
         self._may_switch_to_processes = copies and num_readers > _MOST_THREADS
         self.num_processes = 0  # that read at present
@@ -106,12 +104,12 @@ class ReadAhead(grain.DatasetIterator):
 
     def get_state(self) -> dict[str, Any]:
         """Returns the position, for a checkpoint."""
-        return {self._state_key: self._number}
+        return {"next_index": self._number}  # grain's name for it
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Goes to a position."""
         self.close()
-        self._number = int(state[self._state_key])
+        self._number = int(state["next_index"])
 
     def close(self) -> None:
         """Ends the readers; the next batch starts them again."""

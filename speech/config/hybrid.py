@@ -151,10 +151,9 @@ class HybridRun:
     interpolation: float = 1.0
     """Interpolation between the original weights (0) and the fine-tuned weights (1) in the final
     model. Lower values reduce forgetting on other speakers."""
-    older_batches: tyro.conf.Suppress[bool] = False
-    """Whether the run began under release 0.11.0 or earlier, whose order of batches it keeps."""
     keeps_scales: tyro.conf.Suppress[bool] = True
-    """Whether a quantized export's weights keep their scales, as they do since release 0.12.0."""
+    """Whether a quantized export's weights keep their scales. The scales are parameters, which the
+    checkpoints of runs from before release 0.12.0 lack."""
 
     @property
     def speech(self) -> SpeechConfig:

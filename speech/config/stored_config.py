@@ -41,10 +41,11 @@ def upgrade_config(stored: dict[str, Any]) -> dict[str, Any]:
     # Releases up to 0.12.0 computed wideband features of unrounded samples.
     if "buckets" in data and data.get("sample_rate", 0) > TELEPHONE_RATE:
         data.setdefault("rounds_samples", False)
-    # Releases up to 0.11.0 ordered a hybrid's batches differently, and kept no quantization scales.
+    # Releases up to 0.11.0 kept no quantization scales in a hybrid's run.
     is_hybrid = "pdfs" in stored  # the number of tied HMM states
     if is_hybrid:
-        stored = {"older_batches": True, "keeps_scales": False} | stored
+        stored = {"keeps_scales": False} | stored
+        stored.pop("older_batches", None)  # of 0.12.0; all runs now get the same batches
     return stored | {"data": data}
 
 

@@ -177,21 +177,6 @@ class BatchPlan(Sequence[PlannedBatch]):
         bucket, row_indices = batches[index - self._first_batches[epoch]]
         return PlannedBatch(bucket, tuple(map(rows.item, row_indices)))
 
-    def locate(self, epochs: float) -> int:
-        """Returns the index of the batch that follows a fractional number of epochs.
-
-        If the first two epochs have 10 and 12 batches, 1.5 epochs end at batch 16.
-        """
-        if self._num_epochs is not None and epochs >= self._num_epochs:
-            return len(self)
-        epoch = int(epochs)
-        with self._lock:
-            # Plan until the first batches of this epoch and of the next are known.
-            while len(self._first_batches) < epoch + 2:
-                self._extend()
-            first, end = self._first_batches[epoch : epoch + 2]
-        return first + round((epochs - epoch) * (end - first))
-
     def _extend(self) -> None:
         """Plans the next epoch, and notes where the one after it starts."""
         epoch = self._epoch(len(self._first_batches) - 1)

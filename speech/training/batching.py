@@ -9,7 +9,7 @@ a frozen pretrained encoder, whose output frames replace the waveforms.
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal
+from typing import Literal
 
 import jax
 import numpy as np
@@ -203,10 +203,9 @@ def batches(
         devices = 1 if is_divided else jax.device_count()
         parts = _OWN_PARTS if batch_seconds is None else 1  # A stated bound comes first.
         row_multiple = math.gcd(batch_size, math.lcm(devices, parts))
-    return _Batches(
+    return Loader(
         loader.ShareReader(plan, load, num_devices, read_rows, row_multiple or 1),
         num_readers,
-        older_epoch=is_kept.sum() / batch_size,  # batches per epoch in release 0.11.0
         num_devices=num_devices,
         sharding=sharding,
         arguments=arguments,
@@ -215,35 +214,6 @@ def batches(
         # threads and a store of frames of its own.
         copies=encode is None,
     )
-
-
-class _Batches(Loader):
-    """A loader that can also resume from an iterator state saved by release 0.11.0.
-
-    Args:
-        read: see `Loader`.
-        num_readers: see `Loader`.
-        older_epoch: the batches of an epoch in that release: all were full, and had no filler.
-        **options: of `Loader`.
-    """
-
-    def __init__(
-        self, read: loader.ShareReader, num_readers: int, *, older_epoch: float, **options: Any
-    ):
-        """Keeps the plan and the old epoch length, by which `set_state` converts a position."""
-        super().__init__(read, num_readers, **options)
-        self._plan, self._older_epoch = read.plan, older_epoch
-
-    def set_state(self, state: dict[str, Any]) -> None:
-        """Seeks to a saved position.
-
-        Release 0.11.0 had another number of batches per epoch, so its batch index is converted to
-        the batch that lies as many epochs into this plan.
-        """
-        if "arguments" not in state:  # only states of 0.11.0 lack them
-            epochs_done = int(state["next_index"]) / self._older_epoch
-            state = {"next_index": self._plan.locate(epochs_done)}
-        super().set_state(state)
 
 
 def _find_encoder(name: str | None, corpus: Corpus, *, is_perturbed: bool) -> Encode | None:

@@ -21,6 +21,12 @@ RENAMED = {
     "--network.quantize": "--quantize",
     "--steps": "--optimizer.steps",
 }
+# The rows of `recordings.tsv` in the first batches of releases up to 0.11.0.
+_TRANSDUCER = [(2, 4, 3, 0), (1, 4, 3, 0), (2, 1, 4, 0), (4, 3, 2, 1), (3, 2, 1, 0), (2, 1, 0, 4)]
+_HYBRID = [(2, 4, 3, 0), (1, 2, 4, 3), (2, 1, 4, 3), (1, 4, 3, 0), (3, 4, 2, 1), (4, 2, 1, 0)]
+# A resumed run calibrates its frozen layers again, on more batches than it has steps.
+_FROZEN = [*_HYBRID, (3, 0, 2, 1), (4, 3, 0, 2), (2, 1, 0, 4), (3, 2, 1, 0)]
+_BATCHES = {"speech": _TRANSDUCER, "hybrid": _HYBRID, "frozen": _FROZEN}
 
 
 @pytest.fixture
@@ -48,15 +54,19 @@ def commands() -> dict[str, list[str]]:
 
 
 @pytest.fixture
-def released_speech_batches(monkeypatch):
-    """Gives a transducer on `recordings.tsv` the batches that releases up to 0.11.0 gave it.
+def use_released_batches(monkeypatch) -> Callable[[str], None]:
+    """Gives a speech run, by its name, the batches that releases up to 0.11.0 gave it.
 
     Today's epochs are cut differently. With these batches, a resumed run must match stored losses.
     """
-    released = [(2, 4, 3, 0), (1, 4, 3, 0), (2, 1, 4, 0), (4, 3, 2, 1), (3, 2, 1, 0), (2, 1, 0, 4)]
 
-    def plan(_, number):
-        indices = released[number % len(released)]  # The loader reads beyond the last step.
-        return PlannedBatch(0, tuple(Item((index,), (), 1.0) for index in indices))
+    def use(run: str) -> None:
+        def plan(_, number):
+            released = _BATCHES[run]
+            indices = released[number % len(released)]  # The loader reads beyond the last step.
+            return PlannedBatch(0, tuple(Item((index,), (), 1.0) for index in indices))
 
-    monkeypatch.setattr(BatchPlan, "__getitem__", plan)
+        if run in _BATCHES:
+            monkeypatch.setattr(BatchPlan, "__getitem__", plan)
+
+    return use

@@ -13,9 +13,8 @@ from . import four_bit_runs
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions")
 @pytest.mark.release
 @pytest.mark.parametrize("name", four_bit_runs.COMMANDS)
-def test_a_run_resumes_with_its_stored_losses(name, unpack, request):
-    if name == "speech":
-        request.getfixturevalue("released_speech_batches")
+def test_a_run_resumes_with_its_stored_losses(name, unpack, use_released_batches):
+    use_released_batches(name)
     unpack("four-bit-runs-0.11.0")
     folder = Path(f"runs/{name}4-stopped")
     log = next(folder.rglob("metrics.jsonl"))

@@ -28,9 +28,8 @@ def read_losses(run):
 
 
 @pytest.mark.parametrize(("archive", "run"), RUNS)
-def test_interrupted_runs_end_like_others(archive, run, unpack, commands, request):
-    if run == "speech":
-        request.getfixturevalue("released_speech_batches")
+def test_interrupted_runs_end_like_others(archive, run, unpack, commands, use_released_batches):
+    use_released_batches(run)
     unpack(archive)
     assert main([*commands[run], "--run", f"runs/{run}-stopped"]) == 0
     expected = read_losses(run)

@@ -30,7 +30,6 @@ from ...networks.whisper import lowest_layers
 from .. import loader, recipe
 from ..frame_targets import NO_TARGET
 from ..perturbation import augmented_features
-from . import older_batches
 from .hybrid_targets import Targets
 from .phone_graph import PhoneGraph
 from .sequence_loss import mmi_loss
@@ -108,8 +107,6 @@ def training_batches(
     config: HybridRun, utterances: Utterances, targets: Targets, *, by_learner: bool = False
 ) -> Any:
     """The endless batches of a run; with `by_learner`, as ``(learner, step) -> batch``."""
-    if config.older_batches:
-        return older_batches.batches(config, utterances, targets, by_learner=by_learner)
     options = _options(config, targets)
     options["num_learners"] = config.learners.number
     if by_learner:

@@ -30,5 +30,10 @@ def test_a_wideband_model_of_0_12_keeps_its_unrounded_samples():
     assert upgrade_config(stored)["data"]["rounds_samples"] is False
 
 
+def test_a_hybrid_of_0_12_loses_the_order_of_its_batches():
+    today = run_folder.as_json(HybridRun())
+    assert upgrade_config(today | {"older_batches": True}) == today
+
+
 def test_a_fine_tuning_gets_no_field_that_it_lacks():
     assert "split_by" not in upgrade_config({"data": {"windows": []}})["data"]

@@ -94,16 +94,6 @@ def test_a_run_resumes_with_the_same_rows_on_other_devices_and_readers():
     assert sizes == {1, 8}
 
 
-@pytest.mark.parametrize(("older_batches", "epochs"), [(1010, 80), (1022, 81), (9999, 100)])
-def test_a_state_of_release_0_11_resumes_in_its_epoch(older_batches, epochs):
-    """That release read 8 of the 101 rows in each batch; today's epochs have more batches."""
-    corpus = make_corpus([*np.random.default_rng(0).uniform(1, 5, 100), 55])
-    stream = speech.batches(corpus, batch_size=8, num_epochs=100, num_readers=0)
-    stream.set_state({"next_index": older_batches})
-    # The long recording is never filler, so it counts the epochs that are left.
-    assert sum(100 in batch["index"] for batch in stream) in (100 - epochs, 101 - epochs)
-
-
 def test_each_share_reads_only_its_own_recordings():
     train, asked = make_corpus(np.full(8, 1.0)).train, []
     watched = dataclasses.replace(train, read=lambda index: asked.append(index) or train[index])

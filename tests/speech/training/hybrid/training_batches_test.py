@@ -1,4 +1,4 @@
-"""The batches of a hybrid's run, in today's order and in that of earlier releases."""
+"""The batches of a hybrid's run."""
 
 import jax
 import numpy as np
@@ -41,14 +41,10 @@ def configure(*, speed=(1.0, 1.0), num_learners=2, **options):
     return HybridRun(DataConfig(buckets=BUCKETS, speed=speed), learners=learners, **options)
 
 
-@pytest.fixture(params=[False, True], ids=["today", "older"])
-def make(request):
-    def make(utterances, targets=None, *, by_learner=False, **options):
-        targets = targets_of(utterances) if targets is None else targets
-        config = configure(older_batches=request.param, **options)
-        return frame_loss.training_batches(config, utterances, targets, by_learner=by_learner)
-
-    return make
+def make(utterances, targets=None, *, by_learner=False, **options):
+    targets = targets_of(utterances) if targets is None else targets
+    config = configure(**options)
+    return frame_loss.training_batches(config, utterances, targets, by_learner=by_learner)
 
 
 def rows(batch):
@@ -70,7 +66,7 @@ def test_frames_are_those_of_the_features(samples):
         assert num_frames(samples, 8000) == 0
 
 
-def test_every_recording_comes_with_its_targets(make, utterances):
+def test_every_recording_comes_with_its_targets(utterances):
     batches, targets, seen = make(utterances), targets_of(utterances), set()
     for _ in range(4):  # two passes, with five short ones for four rows and two long ones for two
         batch = next(batches)
@@ -86,13 +82,13 @@ def test_one_epoch_has_every_recording(utterances):
     assert {index for batch in batches for index, _ in rows(batch)} == set(range(7))
 
 
-def test_an_asynchronous_learner_reads_its_rows_of_the_same_batches(make, utterances):
+def test_an_asynchronous_learner_reads_its_rows_of_the_same_batches(utterances):
     batch, shard = next(make(utterances)), make(utterances, by_learner=True)
     np.testing.assert_equal(shard(1, 0), {name: x[1] for name, x in batch.items()})
 
 
 @pytest.mark.slow
-def test_no_recording_is_slowed_down_beyond_the_last_bucket(make, utterances):
+def test_no_recording_is_slowed_down_beyond_the_last_bucket(utterances):
     batches = make(utterances, speed=(0.5, 0.6))
     seen = {found[0] // 100: len(found) for _ in range(20) for _, found in rows(next(batches))}
     assert set(seen) == set(range(7))
@@ -100,7 +96,7 @@ def test_no_recording_is_slowed_down_beyond_the_last_bucket(make, utterances):
 
 
 @pytest.mark.slow
-def test_a_position_can_be_resumed(make, utterances):
+def test_a_position_can_be_resumed(utterances):
     one, other = make(utterances, speed=(0.9, 1.1)), make(utterances, speed=(0.9, 1.1))
     for _ in range(4):
         next(one)
@@ -111,7 +107,7 @@ def test_a_position_can_be_resumed(make, utterances):
             np.testing.assert_array_equal(x, y)
 
 
-def test_at_another_speed_targets_go_along(make, utterances):
+def test_at_another_speed_targets_go_along(utterances):
     batches = make(utterances, speed=(1.25, 1.25))
     targets = targets_of(utterances)
     for _ in range(3):
@@ -125,7 +121,7 @@ def test_at_another_speed_targets_go_along(make, utterances):
             assert found.max() <= targets[index].max()
 
 
-def test_what_has_no_targets_is_left_out(make, utterances):
+def test_what_has_no_targets_is_left_out(utterances):
     targets = [None if k < 3 else x for k, x in enumerate(targets_of(utterances))]
     batches = make(utterances, targets)
     seen = {index for _ in range(4) for index, _ in rows(next(batches))}
