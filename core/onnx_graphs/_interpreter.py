@@ -15,10 +15,12 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
+from ..jax_tools import call_rewrites
 from . import _guards, _precision
 from ._operators import (
     elementwise,
     layers,
+    native_lstm,
     recurrent,
     reductions,
     resizing,
@@ -33,6 +35,9 @@ OPERATORS = {
     for module in (elementwise, layers, recurrent, reductions, resizing, shapes, windows)
     for name, operator in module.OPERATORS.items()
 }
+call_rewrites.register(
+    recurrent.plain_lstm_frames, call_rewrites.Rewrite(native_lstm.suits_kernel, native_lstm.run)
+)
 # Gets the name of a product, its first factor and its result; returns what replaces that result.
 Tap = Callable[[str, Any, Any], Any]
 _BRANCHES = "then_branch", "else_branch"  # of the operator If

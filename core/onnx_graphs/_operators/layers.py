@@ -6,8 +6,8 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...jax_tools.guarded_softmax import softmax_or_zeros
 from .._masking import MASKED_SOFTMAX
-from ..guarded_softmax import softmax_or_zeros
 from .reductions import widen
 from .shapes import check_indices
 from .signature import Array, Operator

@@ -16,9 +16,9 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, jaxpr_as_fun
 
 from ... import depthwise
+from ...jax_tools import call_rewrites
 from ...jax_tools.jaxprs import PLAIN_CALLS, bind, called_jaxpr, interpret, split_scan
 from .._tracing import views
-from .._tracing.cpu_rewrites import recurrence
 from .._tracing.program import Program
 
 # Calls with a custom rule stay whole, since their bodies need not be fit for `grad` or `vmap`.
@@ -157,7 +157,7 @@ class _Builder:
     def _add_equation(self, equation: JaxprEqn, operands: list[Value]) -> list[Value]:
         name, options = equation.primitive.name, equation.params
         self.has_effects |= bool(equation.effects)
-        is_inlined = name in _INLINED and not recurrence.suits_kernel(equation)
+        is_inlined = name in _INLINED and not call_rewrites.find(equation)
         if is_inlined and any(operand.weights for operand in operands):
             return self.inline(called_jaxpr(equation), operands)
         if name == "scan":

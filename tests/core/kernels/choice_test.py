@@ -19,8 +19,8 @@ from gossamer.core.gossip import gossip
 from gossamer.core.kernels.cpp import calls
 from gossamer.core.layers import attention
 from gossamer.core.layers.recurrence import run_lstm
+from gossamer.core.onnx_graphs._operators import native_lstm
 from gossamer.core.quantization import fixed, groups, matmul, max_abs, pack
-from gossamer.core.quantization._tracing.cpu_rewrites import recurrence
 
 from ...arrays import draw
 from ..mesh_nodes.quantized_programs import BATCH, build, place
@@ -112,7 +112,7 @@ def lstm_training(quantizer):
 def deployed_lstm():
     def run(recurrent, batch):
         projected, first = batch
-        hidden, _ = recurrence.run(projected.swapaxes(0, 1), recurrent, first, first)
+        hidden, _ = native_lstm.run(projected.swapaxes(0, 1), recurrent, first, first)
         return hidden.swapaxes(0, 1)
 
     batch = draw(BATCH, 7, 32), draw(BATCH, 8)

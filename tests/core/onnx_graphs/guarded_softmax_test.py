@@ -7,8 +7,8 @@ import pytest
 from onnx import TensorProto
 
 import gossamer
+from gossamer.core.jax_tools.guarded_softmax import is_guarded_softmax, softmax_or_zeros
 from gossamer.core.kernels.cpp import calls
-from gossamer.core.onnx_graphs.guarded_softmax import is_guarded_softmax, softmax_or_zeros
 
 from ...arrays import draw
 from ...onnx_models import Builder

@@ -29,11 +29,11 @@ import numpy as np
 from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
+from ....jax_tools.guarded_softmax import is_guarded_softmax
 from ....jax_tools.jaxprs import called_jaxpr, context_of, open_jaxpr
 from ....kernels.attention import cpu
 from ....kernels.choice import choose
 from ....kernels.cpp import calls
-from ....onnx_graphs.guarded_softmax import is_guarded_softmax
 from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention
 from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among

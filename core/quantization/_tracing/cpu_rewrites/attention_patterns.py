@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ....onnx_graphs.guarded_softmax import is_guarded_softmax
+from ....jax_tools.guarded_softmax import is_guarded_softmax
 from . import labels
 from .inlining import FlatProgram, variables_among
 from .labels import Labels, Layout, Producers, finest, shape_of

@@ -14,8 +14,8 @@ from jax.extend import source_info_util
 from jax.extend.core import JaxprEqn, Literal, Var
 from jax.sharding import Sharding
 
+from ....jax_tools import call_rewrites
 from ....jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, interpret, open_jaxpr
-from . import recurrence
 
 
 class FlatProgram(NamedTuple):
@@ -33,8 +33,8 @@ def is_plain_call(equation: JaxprEqn) -> bool:
     options = equation.params
     if equation.primitive.name == "custom_jvp_call":
         return _is_softmax(options["call_jaxpr"])
-    # An LSTM layer that the native kernel can run must stay a call, to be recognized by its name.
-    if recurrence.suits_kernel(equation):
+    # A call that a native kernel can replace must stay a call, to be recognized by its name.
+    if call_rewrites.find(equation):
         return False
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
     is_call = equation.primitive.name in PLAIN_CALLS

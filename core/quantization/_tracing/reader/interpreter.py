@@ -14,6 +14,7 @@ from jax.extend.core import JaxprEqn
 
 from .... import depthwise
 from ....guards import user_warnings
+from ....jax_tools import call_rewrites
 from ....jax_tools.jaxprs import (
     CALLS,
     CHECKPOINTS,
@@ -31,7 +32,7 @@ from .. import (
     dropconnect,
     products,
 )
-from ..cpu_rewrites import attention, recurrence
+from ..cpu_rewrites import attention
 from ..cpu_rewrites.attention import AttentionStep, Planner
 from ..operands import (
     Concatenation,
@@ -106,11 +107,11 @@ class Reader:
         Calls and control flow with weights are entered, to reach the matmuls inside them.
         """
         tracker, weights = self.tracker, self.tracker.weights
-        # With a `planner`, attention and small LSTM layers run in native kernels.
+        # With a `planner`, attention and calls with a registered rewrite run in native kernels.
         if isinstance(equation, AttentionStep):
             return self._attend(equation, operands)
-        if self.planner and recurrence.suits_kernel(equation):
-            return recurrence.run(*map(tracker.as_array, operands))
+        if self.planner and (rewrite := call_rewrites.find(equation)):
+            return rewrite.run(*map(tracker.as_array, operands))
 
         name = equation.primitive.name
         if name in _OPAQUE_IN_0_5:  # Weights under that release's rules are not tracked into these.

@@ -5,7 +5,8 @@ the recurrence takes all frames in one call, but multiplies floats: the recurren
 dequantized once a call, and the hidden state is not quantized. That pays where the calls cost more
 than the matmuls. The projection of the inputs is a quantized matmul either way.
 
-`plain_lstm_frames` is the jitted scan that the ONNX importer uses for an LSTM layer.
+`plain_lstm_frames` is the jitted scan that the ONNX importer uses for an LSTM layer. The
+tracer finds this replacement for it in `call_rewrites`.
 """
 
 from collections.abc import Sequence
@@ -15,9 +16,9 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ....kernels.choice import choose
-from ....kernels.lstm import cpu
-from ....onnx_graphs._operators.recurrent import plain_lstm_frames
+from ...kernels.choice import choose
+from ...kernels.lstm import cpu
+from .recurrent import plain_lstm_frames
 
 # With AVX2 and 400 frames, the kernel takes 0.74 of the scan's time for 32 units, 0.83 for 64, as
 # long for 96, and three times as long for 512. With 64 units, it wins from about 200 frames on.
@@ -25,12 +26,10 @@ _MAX_SIZE, _MIN_FRAMES = 64, 200
 
 
 def suits_kernel(equation: JaxprEqn) -> bool:
-    """Tells whether an equation is `plain_lstm_frames` in float32, of few units and many frames.
+    """Tells whether a call of `plain_lstm_frames` has float32, few units and many frames.
 
     A call that `vmap` or a derivative has transformed keeps its name, but not its shapes.
     """
-    if equation.params.get("name") != "plain_lstm_frames":
-        return False
     # Operands: projected inputs [time, batch, 4 size], recurrent matrix [4 size, size], first
     # hidden state and cell [batch, size]. Results: all hidden states and cells [time, batch, size].
     types: list[Any] = [variable.aval for variable in (*equation.invars, *equation.outvars)]

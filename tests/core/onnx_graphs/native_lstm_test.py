@@ -8,7 +8,7 @@ import gossamer
 from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed
 
-from ..... import onnx_models
+from ... import onnx_models
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ..jax_tools.jaxprs import open_jaxpr
+from .jaxprs import open_jaxpr
 
 
 @jax.custom_jvp
