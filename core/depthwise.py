@@ -25,10 +25,9 @@ from jax.core import eval_jaxpr
 from jax.extend.core import JaxprEqn, Primitive
 from jax.interpreters import ad, batching, mlir
 
+from .jax_tools.jaxprs import CONVOLUTIONS
 from .kernels.choice import can_call_native
 from .kernels.depthwise import cpu, xla
-
-CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"  # primitives with equal parameters
 
 _MAX_TAPS = 81  # each is a term of the sum, which makes a larger kernel slow to compile
 

@@ -43,7 +43,7 @@ from gossamer.benchmarks._harness.hub_resnets import (
 )
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core.quantization import deployed, load_pretrained, quantize_pretrained
-from gossamer.core.quantization._tracing import convolutions
+from gossamer.core.quantization._tracing import convolution_methods
 from gossamer.core.quantization._tracing.layouts import Axes, Layout
 from gossamer.core.quantization._tracing.stored import BY_ROW, Stored
 from gossamer.core.quantization.pretrained import _rounding
@@ -204,13 +204,15 @@ def compare_layers(turns: int) -> None:
         x = jax.device_put(np.ones((1, LAYER_SIDE, LAYER_SIDE, channels), np.float32))
         kernel = jax.device_put(np.ones((side, side, channels, outputs), np.float32))
         contenders = {"float32": functools.partial(jax.jit(convolve), kernel, x)}
-        method = convolutions.PATCHES if channels % 32 else convolutions.PIXELS
+        method = convolution_methods.PATCHES if channels % 32 else convolution_methods.PIXELS
         for bits in 4, 8:
             stored = draw_stored(kernel.shape, bits, method)
             contenders[f"{bits} bits"] = functools.partial(jax.jit(deployed(convolve)), stored, x)
         times = least_milliseconds(contenders, turns).values()
         row = "".join(f"{1e6 * milliseconds / LAYER_SIDE**2:9.0f}" for milliseconds in times)
-        chosen = method if convolutions.is_faster(method, side**2, channels, outputs) else "float"
+        chosen = (
+            method if convolution_methods.is_faster(method, side**2, channels, outputs) else "float"
+        )
         print(f"{side**2:4}{channels:6}{outputs:6}{row}  {chosen}", flush=True)
 
 

@@ -30,6 +30,9 @@ DERIVATIVE_OF = "derivative_of"  # the primitive of `lasting_derivatives`
 CALLS = PLAIN_CALLS | CHECKPOINTS | CUSTOM_DERIVATIVES | {CUSTOM_VMAP, DERIVATIVE_OF}
 # Their names for that jaxpr.
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
+# JAX's primitive, and that of `core.depthwise`, which has the same parameters.
+CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"
+CONTROL_FLOW = frozenset({"scan", "while", "cond", "remat2", "shard_map"})  # "remat2": checkpoint
 KERNEL_CHOICE = "kernel_choice"  # the primitive of `kernels.choice`
 # The scope of a call whose custom derivative equals that of its body. As the default of a choice by
 # platform, it also computes the same as the other branches. Those and the rule are only faster.

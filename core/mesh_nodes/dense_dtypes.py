@@ -12,8 +12,8 @@ from typing import Any
 import jax
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ..depthwise import CONVOLUTIONS
 from ..jax_tools import jaxprs
+from ..jax_tools.jaxprs import CONVOLUTIONS
 from .partitioning.distributions import size_of, type_of
 from .partitioning.update_call import UpdateCall, update_p
 

@@ -11,8 +11,8 @@ from typing import Any
 import jax
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ..depthwise import CONVOLUTIONS
 from ..jax_tools import jaxprs
+from ..jax_tools.jaxprs import CONVOLUTIONS
 from .mapping import Nodes
 from .partitioning import shardings
 

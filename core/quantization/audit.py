@@ -25,8 +25,8 @@ from typing import Any, Literal
 import jax
 from jax.extend.core import Jaxpr, JaxprEqn, jaxprs_in_params
 
-from .. import depthwise
 from ..files import text_table
+from ..jax_tools import jaxprs
 from ..jax_tools.jaxprs import open_jaxpr
 from ..jax_tools.trees import named_leaves
 from .policy import Policy, is_quantized, weight_paths
@@ -180,7 +180,7 @@ def _products(
         primitive = equation.primitive.name
         # A depthwise convolution may run as one elementwise product for each kernel position (tap).
         is_tap = primitive == "mul" and scope_path.endswith(TAPS)
-        if primitive in ("dot_general", *depthwise.CONVOLUTIONS) or is_tap:
+        if primitive in ("dot_general", *jaxprs.CONVOLUTIONS) or is_tap:
             left, right = map(_shape, equation.invars[:2])
             macs = count * _macs(equation)
             yield Product(name, "product", (left, right), bits_w, bits_x, count, macs, open_ended)

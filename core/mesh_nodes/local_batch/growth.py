@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from jax.extend.core import JaxprEqn, Literal
 
-from ...depthwise import CONVOLUTIONS
 from ...jax_tools import jaxprs
+from ...jax_tools.jaxprs import CONVOLUTIONS
 from ..partitioning import control_flow, operations
 from ..partitioning.dimensions import EXTREMES
 from ..partitioning.distributions import shape_of, size_of, type_of

@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
-from ...depthwise import CONVOLUTIONS
-from ...jax_tools.jaxprs import KERNEL_CHOICE
+from ...jax_tools.jaxprs import CONVOLUTIONS, KERNEL_CHOICE
 from ...kernels import choice
 from .distributions import Distribution, shape_of, shard_evenly, type_of
 from .positions import Known, Positions

@@ -47,7 +47,7 @@ from collections.abc import Sequence
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from ...depthwise import CONVOLUTIONS
+from ...jax_tools.jaxprs import CONVOLUTIONS
 from .distributions import is_float, size_of, type_of
 
 SUMS = {

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
-from ...depthwise import CONVOLUTIONS
 from ...jax_tools import jaxprs
+from ...jax_tools.jaxprs import CONVOLUTIONS
 from ..mapping import Nodes
 from ..state import went_apart
 from . import control_flow, dimensions, guesses, local_sums, operations, positions, timing

@@ -14,8 +14,8 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
-from ...depthwise import CONVOLUTIONS
 from ...jax_tools import annotations, jaxprs
+from ...jax_tools.jaxprs import CONVOLUTIONS
 from ...kernels import choice
 from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions

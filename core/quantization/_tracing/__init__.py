@@ -67,8 +67,13 @@ Rounding and multiplying:
     rotation, weights   round them, with and without a rotation
     stored              codes, with their products and their values
     activations         the sites, quantizers and clips of inputs
-    products            dot products, ragged products and convolutions, as rows times matrices
-    convolutions        the methods for packed kernels
+    products            dot products and ragged products, as rows times matrices
+
+Convolutions:
+
+    convolution_methods   chooses how a packed kernel is convolved
+    convolution_products  restates a convolution as rows times matrices
+    convolutions          convolves a packed kernel in integers
 
 The reader has a second job, speed on CPUs. With a `Planner`, it applies `cpu_rewrites`.
 """

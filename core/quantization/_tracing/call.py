@@ -17,12 +17,13 @@ from ...jax_tools import current_trace
 from . import candidates, compiled, eager, lora_packed, objects, routers, sharding
 from .arguments import is_array
 from .cpu_rewrites.inlining import FlatProgram
+from .cpu_rewrites.planner import make_planner
 from .effects import Effects
 from .layer_slices import FloatWeight
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter
-from .reader.interpreter import Reader, make_planner
+from .reader.interpreter import Reader
 from .reader.tracker import Tracker
 from .reader.weight_table import WeightTable
 from .stored import Stored

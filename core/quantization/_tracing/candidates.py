@@ -29,7 +29,7 @@ from typing import Any
 import jax.numpy as jnp
 
 from ...jax_tools.trees import named_leaves
-from . import constants, convolutions, routers, weights
+from . import constants, convolution_methods, routers, weights
 from .layouts import Layout
 from .products import Use
 from .program import Program
@@ -309,7 +309,9 @@ def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
     """
     if any(use.axes and not use.is_convolved for use in uses):
         return ""
-    methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}
+    methods = {
+        convolution_methods.choose_method(layout, use.view, use.axes) for use in uses if use.axes
+    }
     if len(methods) > 1:
-        return convolutions.FLOAT
+        return convolution_methods.FLOAT
     return methods.pop() if methods else ""

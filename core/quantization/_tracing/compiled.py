@@ -10,10 +10,10 @@ import numpy as np
 from jax.extend.core import Literal
 
 from . import activations
-from .cpu_rewrites.attention import Planner
+from .cpu_rewrites.planner import Planner, make_planner
 from .operands import Concatenation, Dropout, WeightView, list_views
 from .products import Rounding, Use
-from .reader.interpreter import Reader, make_planner
+from .reader.interpreter import Reader
 from .reader.tracker import Tracker
 from .reader.weight_table import WeightTable
 from .stored import Stored, input_clips

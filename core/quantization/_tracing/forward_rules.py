@@ -19,21 +19,14 @@ from jax.extend.core import JaxprEqn
 
 from ...jax_tools.jaxprs import bind
 from ...jax_tools.lasting_derivatives import lasting_jvp
-from ...kernels.matmul.layout import PackedCodes
 from ..quantizer import Quantizer
 from .operands import WeightView, is_tracked, list_views, map_views
 from .products import Rounding, Use
-from .stored import Stored, is_fused
+from .stored import Stored
 
 Rounder = Callable[[Use, Stored], Rounding]
 Evaluate = Callable[[Any, Sequence[Any], dict[str, Stored], Rounder], list[Any]]
 """``(jaxpr, arguments, weights, rounding) -> outputs``, by a reader that holds no arrays."""
-
-
-def passes_gradients(weight: Stored, quantizer: Quantizer | None) -> bool:
-    """Tells whether the gradients of a product are those of its inputs before their rounding."""
-    is_packed = isinstance(weight.codes.codes, PackedCodes)
-    return quantizer is None or (is_packed and is_fused(quantizer))
 
 
 @dataclasses.dataclass

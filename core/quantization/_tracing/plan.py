@@ -31,7 +31,7 @@ Terms:
 import dataclasses
 import types
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -50,7 +50,6 @@ from . import (
     constants,
     lora,
     recipes,
-    tensor_parallelism,
     weights,
     zeros,
 )
@@ -61,8 +60,10 @@ from .lora import Adapter
 from .lora_plan import LoraPlan, choose_for_saving, plan_merging
 from .objects import Opaque
 from .survey import Survey
-from .tensor_parallelism import Shard
 from .trainable import Grid, Recipe, Trainable
+
+if TYPE_CHECKING:
+    from .tensor_parallelism import Shard
 
 Shape = tuple[int, ...]
 Decision = Recipe | Grid | str  # a string is the reason for staying in float
@@ -110,7 +111,7 @@ class Plan(Opaque):
     _has_trained = False  # whether any call so far was
     _unrotated: frozenset[str] = frozenset()  # weights with structural zeros; see `read_values`
     _array_ids: Mapping[str, int] = types.MappingProxyType({})  # the arrays that it read last
-    _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
+    _shards: Mapping[str, "Shard"] = types.MappingProxyType({})  # as mapped calls saw the weights
     _complex: Mapping[str, Shape] = types.MappingProxyType({})  # complex matrices matching a rule
 
     def __init__(
@@ -413,9 +414,12 @@ class Plan(Opaque):
         training call overrules them, and so does the first sharded call before training. Any other
         call leaves them in place, and warns if it quantizes differently.
         """
-        mesh_sizes = tensor_parallelism.find_mesh_sizes()
+        mesh = jax.sharding.get_abstract_mesh()
+        mesh_sizes = tuple(mesh.shape[axis] for axis in mesh.manual_axes)
         if not mesh_sizes:  # the call is not mapped over devices
             return
+        from .tensor_parallelism import Shard
+
         shard = Shard(shape, decision, mesh_sizes)
 
         # The (path, shape) keys of the earlier decisions that this one may contradict.

@@ -1,4 +1,4 @@
-"""Expresses matmuls, ragged matmuls and convolutions of a jaxpr as ``rows @ matrices``.
+"""Expresses the matmuls and ragged matmuls of a jaxpr as ``rows @ matrices``.
 
 `rows` are the activations, flattened to ``[rows, in]``, or to ``[matrices, rows, in]`` if several
 matrices of a stacked weight each have their own.
@@ -23,12 +23,9 @@ Terms:
                training
     edition    the quantization rules of one release, which models trained under it keep
     fills      the picks that flag the elements of an out-of-bounds gather, with its fill value
-    method     how a quantized convolution runs: "pixels" quantizes each input pixel once, "patches"
-               each patch, and "float" dequantizes the weight
 """
 
 import dataclasses
-import functools
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -36,24 +33,16 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 import numpy as np
-from jax.extend.core import JaxprEqn
 
-from ... import depthwise
 from ...guards import user_warnings
-from ...jax_tools.jaxprs import bind
-from ...kernels.matmul.layout import PackedCodes
-from ..convolution import convolve_by
-from ..granularity import CHANNEL
+from ...jax_tools.jaxprs import CONVOLUTIONS
 from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, Tensor, mark, unmarked_matmul
-from . import convolutions
 from .layouts import Axes, elements
 from .stored import (
     BY_ROW,
     Stored,
-    StoredWithFloats,
     fake_quantize_inputs,
-    is_fused,
     multiply,
     multiply_floats,
     read,
@@ -61,7 +50,7 @@ from .stored import (
 )
 from .views import View
 
-KINDS = ("dot_general", "ragged_dot_general", *depthwise.CONVOLUTIONS)
+KINDS = ("dot_general", "ragged_dot_general", *CONVOLUTIONS)
 Rounding = tuple[Quantizer | None, Params]
 
 
@@ -85,88 +74,6 @@ class Product(NamedTuple):
     run: Callable[[Stored, Rounding], jax.Array]  # computes its result
 
 
-def arrange(
-    equation: JaxprEqn,
-    operands: Sequence[Any],
-    place: int,
-    name: str,
-    view: View,
-    masked: jax.Array | None = None,
-) -> Product | None:
-    """Restates a matmul or convolution with a weight as ``rows @ matrices``; None if unsupported.
-
-    The result's `use` describes the operation, and its `run` computes it from the quantized weight.
-
-    Args:
-        equation: a jaxpr equation whose primitive is one of `KINDS`.
-        operands: its operands. The weight's entry is not read.
-        place: the weight's position among the operands, 0 or 1.
-        name: the weight's path in the parameters.
-        view: which elements of the weight the operand holds.
-        masked: the weight's float values after DropConnect, if any, which are multiplied instead.
-    """
-    kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
-    dtype = _dtype(equation)
-    if not jnp.issubdtype(x.dtype, jnp.floating):
-        x = x.astype(dtype)
-    if kind == "dot_general":
-        dimensions = equation.params["dimension_numbers"]
-        product = _dot(dimensions, x, name, view, dtype, masked, is_first=place == 0)
-    elif place == 0 or masked is not None:
-        # Convolutions and ragged matmuls need the weight as second operand, without DropConnect.
-        return None
-    elif any(flag.indices.size > 1 for flag in view.fills):
-        # `_fill_result` corrects only a gathered weight that is out of bounds as a whole.
-        return None
-    elif kind in depthwise.CONVOLUTIONS:
-        product = _convolution(equation.params, x, name, view, dtype)
-    else:
-        group_sizes = operands[2]
-        product = _ragged(equation.params, x, name, view, dtype, group_sizes)
-    if product is None:
-        return None
-
-    def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        """Computes the equation's result from the quantized weight, in the equation's dtype."""
-        assert product is not None
-        if not x.size:
-            return jnp.zeros(getattr(equation.outvars[0].aval, "shape"), dtype)  # noqa: B009
-        y = product.run(stored, rounding).astype(dtype)
-        y = y if kind == "dot_general" else _fill_result(y, equation, operands, view)
-        if not isinstance(stored, StoredWithFloats):
-            return y
-        floats = stored.read_floats(view) if masked is None else masked
-        in_float = [*operands]
-        in_float[place] = floats.astype(getattr(equation.invars[place].aval, "dtype"))  # noqa: B009
-        with mark(name, floats, x):
-            (exact,) = bind(equation, in_float)
-        return jnp.where(stored.is_buffer, exact, y)
-
-    return Product(product.use, run)
-
-
-def _fill_result(
-    y: jax.Array, equation: JaxprEqn, operands: Sequence[Any], view: View
-) -> jax.Array:
-    """Corrects the result `y` of a convolution or ragged matmul with a weight from a gather.
-
-    For an index out of bounds, ``jnp.take(kernels, index, axis=0)`` returns a kernel of its fill
-    value, NaN by default. But `y` was computed with the nearest valid kernel. In that case, this
-    returns the result for a kernel of the fill value, as the float model does.
-    """
-    x, _, *others = operands
-    for flag in view.fills:
-        is_outside = flag.indices.reshape(())
-        fill_value = jnp.asarray(flag.fill_value, y.dtype)
-        if flag.fill_value and math.isfinite(flag.fill_value):
-            filled_weight = jnp.full(view.shape, fill_value, x.dtype)
-            (filled_result,) = bind(equation, [x, filled_weight, *others])
-        else:  # A weight of zeros gives zeros, and one that is not finite gives no finite result.
-            filled_result = fill_value
-        y = jnp.where(is_outside, filled_result, y)
-    return y
-
-
 def _fill_matrices(y: jax.Array, rows: jax.Array, view: View, stack: Sequence[int]) -> jax.Array:
     """Corrects ``y = rows @ matrices`` for matrices that were gathered with invalid indices.
 
@@ -187,11 +94,6 @@ def _fill_matrices(y: jax.Array, rows: jax.Array, view: View, stack: Sequence[in
         row_sums = rows.sum(-1, keepdims=True, dtype=y.dtype)
         y = jnp.where(is_outside, fill_values * row_sums, y)
     return y
-
-
-def _dtype(equation: JaxprEqn) -> Any:
-    """The dtype of the first result."""
-    return getattr(equation.outvars[0].aval, "dtype")  # noqa: B009, not of every abstract value
 
 
 def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
@@ -243,7 +145,7 @@ def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarr
     return matrices, rows, columns + device_offset
 
 
-def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.Array:
+def multiply_rows(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.Array:
     """Multiplies a use's input rows by its quantized matrices.
 
     `rounding` holds the inputs' quantizer and clipping thresholds, and `dtype` is the float model's
@@ -401,7 +303,7 @@ def _unflatten_result(y: jax.Array, labels: _DotLabels, is_first: bool) -> jax.A
     return y.sum(range(len(to_sum))) if to_sum else y
 
 
-def _dot(
+def restate_dot(
     dimensions: Any,
     x: jax.Array,
     name: str,
@@ -433,10 +335,12 @@ def _dot(
             # for (h, d). Start again in the weight's order: transposing the inputs keeps their
             # sharding, unlike permuting their elements.
             reordered = [tuple(axes[n] for n in stored_order) for axes in contracted]
-            product = _dot((reordered, batch), x, name, view, dtype, masked, is_first=is_first)
+            product = restate_dot(
+                (reordered, batch), x, name, view, dtype, masked, is_first=is_first
+            )
             return product.run(stored, rounding)
         if masked is None:
-            y = _multiply(use, stored, rounding, dtype)
+            y = multiply_rows(use, stored, rounding, dtype)
             y = _fill_matrices(y, rows, view, labels.roles.stack)
         else:
             y = _multiply_masked(use, stored, rounding, dtype, masked)
@@ -461,7 +365,7 @@ def _order_as_stored(stored: Stored, view: View, axes: Sequence[int]) -> list[in
     return sorted(positions, key=lambda position: -spans[position])
 
 
-def _ragged(
+def restate_ragged(
     options: Any, x: jax.Array, name: str, view: View, dtype: Any, group_sizes: Any
 ) -> Product | None:
     """Restates a mixture of experts' ragged matmul as a batched one; None for unusual axes.
@@ -490,7 +394,7 @@ def _ragged(
     use = Use(name, tiled, axes, x=rows, rows=lambda: rows)
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        y = _multiply(use, stored, rounding, dtype).reshape(num_tiles * tile_rows, -1)
+        y = multiply_rows(use, stored, rounding, dtype).reshape(num_tiles * tile_rows, -1)
         # Drop the padding. A row in no group has its slot out of bounds, and gets zeros.
         return y.at[slots].get(mode="fill", fill_value=0)
 
@@ -542,158 +446,3 @@ def _view_by_tile(view: View, group_of_tile: jax.Array) -> View | None:
     if picked is None:
         return None
     return picked.reshape((num_tiles, *matrix_shape))
-
-
-def _convolution(options: Any, x: jax.Array, name: str, view: View, dtype: Any) -> Product:
-    """Restates a convolution with channels last and a kernel ``[*spatial, in, out]``.
-
-    In that form it is a matmul of patches (im2col): a kernel [3, 3, 8, 16] is a matrix [72, 16].
-    `options` are the equation's params, `x` the images, and `view` is that of the kernel.
-    """
-    options = dict(options)
-    image_axes, kernel_axes, result_axes = options["dimension_numbers"]
-    batch_axis, channel_axis, *spatial_axes = image_axes
-    x = x.transpose(batch_axis, *spatial_axes, channel_axis)
-    output_axis, input_axis, *spatial_axes = kernel_axes
-    view = view.transpose((*spatial_axes, input_axis, output_axis))
-    options["dimension_numbers"] = convolutions.channels_last(x.ndim)
-    window = convolutions.Window.of(options, view.shape[:-2])
-
-    def rows() -> jax.Array:
-        patch_size = math.prod(view.shape[:-1])
-        return convolutions.gather_patches(x, window).reshape(-1, patch_size)
-
-    # Only an ungrouped convolution is one matmul of patches.
-    is_ungrouped = options["feature_group_count"] == options["batch_group_count"] == 1
-    axes = Axes(stack=(), inputs=tuple(range(x.ndim - 1)), outputs=(x.ndim - 1,))
-    use = Use(name, view, axes, x, rows if is_ungrouped else None, is_convolved=True)
-
-    def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        y = _convolve(use, stored, rounding, window, options, dtype)
-        # The result has its channels last, and goes back to the equation's order of axes.
-        batch_axis, channel_axis, *spatial_axes = result_axes
-        return y.transpose(np.argsort((batch_axis, *spatial_axes, channel_axis)))
-
-    return Product(use, run)
-
-
-def _convolve(
-    use: Use,
-    stored: Stored,
-    rounding: Rounding,
-    window: convolutions.Window,
-    options: dict[str, Any],
-    dtype: Any,
-) -> jax.Array:
-    """Convolves the images `use.x` with a quantized kernel, by its method if that can run here.
-
-    `window` holds the kernel's size, strides and padding, and `options` are the equation's params.
-    """
-    quantizer, clips = rounding
-    method = _find_method(stored, use, quantizer)
-    if method and quantizer and (submatrix := places(stored.layout, use)):
-        y = convolutions.convolve(
-            use.x, stored, method, submatrix, window, (quantizer, clips), use.name, dtype
-        )
-        if y is not None:
-            return y
-    # The inputs stay in float if the weight's recorded method says so, or if that method would
-    # have quantized them inside the native kernel (`is_fused`) but cannot run here.
-    has_float_inputs = stored.convolution == convolutions.FLOAT or (
-        stored.convolution and is_fused(quantizer)
-    )
-    if has_float_inputs:
-        rounding = None, {}
-    return _convolve_without_method(use, stored, rounding, window, options, dtype)
-
-
-def _convolve_without_method(
-    use: Use,
-    stored: Stored,
-    rounding: Rounding,
-    window: convolutions.Window,
-    options: dict[str, Any],
-    dtype: Any,
-) -> jax.Array:
-    """Convolves the images `use.x` as a matmul of patches (im2col), or by XLA's convolution.
-
-    Patches overlap, so inputs with one scale per patch must be copied into patches before they are
-    quantized. All others are quantized as images, if at all, and go to XLA.
-    """
-    quantizer, clips = rounding
-    # For activations, `CHANNEL` means one scale for each row, which is a patch here.
-    if quantizer is not None and quantizer.blocks == CHANNEL:
-        if use.rows is None:
-            raise ValueError(
-                f"{use.name} is the kernel of a grouped convolution, which does not support "
-                "`CHANNEL` scales for its input activations. Use an activation quantizer with "
-                "one scale per tensor (`TENSOR`)."
-            )
-        y = _multiply(use, stored, rounding, dtype)  # [patches, out]
-        patches = jax.eval_shape(functools.partial(convolutions.gather_patches, use.x, window))
-        batch_and_positions = patches.shape[:-2]
-        return y.reshape(*batch_and_positions, -1)
-
-    def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
-        in_kernel_dtype = options | {"preferred_element_type": None}
-        return depthwise.bind(x.astype(kernel.dtype), kernel, in_kernel_dtype)
-
-    inputs = use.x if quantizer is None else quantizer.codes(clips, use.x)
-    kernel, groups = _kernel(stored, use), options["feature_group_count"]
-    return convolve_by(convolve, inputs, kernel, groups=groups, name=use.name, dtype=dtype)
-
-
-def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
-    """Returns how a convolution runs: "pixels", "patches", "float", or "" if no method suits it.
-
-    `quantizer` is that of the inputs. A weight that records a method keeps it; for any other, one
-    is chosen if the native kernel can read the weight.
-    """
-    assert stored.layout is not None and use.axes is not None  # noqa: PT018
-    is_grouped = use.rows is None
-    if is_grouped:
-        return ""
-    if stored.convolution:
-        # A recorded method needs an input quantizer that the native kernel applies itself.
-        return stored.convolution if is_fused(quantizer) else ""
-    weight = stored.codes
-    is_plain = stored.smoothing is None and not _has_scales_by_input_group(weight)
-    is_packed = isinstance(weight.codes, PackedCodes)
-    if not (is_plain and is_packed and convolutions.fits_kernel(weight, quantizer)):
-        return ""
-    method = convolutions.choose_method(stored.layout, use.view, use.axes)
-    # `BY_ROW` gives each row of the matmul a scale. A row is a whole patch, not a pixel.
-    if quantizer == BY_ROW and method != convolutions.FLOAT:
-        return convolutions.PATCHES
-    return method
-
-
-def _has_scales_by_input_group(weight: Quantized) -> bool:
-    """Whether the scales ``[..., groups, out]`` of a weight differ between groups of its inputs."""
-    return weight.scale.ndim > 1 and weight.scale.shape[-2] > 1
-
-
-def _kernel(stored: Stored, use: Use) -> Tensor:
-    """Returns the kernel ``[*spatial, in, out]`` of a use, for XLA's convolution.
-
-    It stays quantized, as integers in float32 with one scale per output, if the scales can be
-    applied after the convolution. Otherwise it is dequantized.
-    """
-    weight, submatrix = stored.codes, places(stored.layout, use)
-    # Smoothed values are in another basis, and packed ones get gradients only through `numbers`.
-    is_plain = stored.smoothing is None and stored.numbers is None
-    if not submatrix or not is_plain or _has_scales_by_input_group(weight):
-        return read(use.view, stored, use.name)
-    matrix, rows, columns = submatrix
-    *stack, num_inputs, num_outputs = weight.shape
-    values = weight.codes.astype(jnp.float32).reshape(-1, num_inputs, num_outputs)[matrix]
-
-    all_scales = jnp.broadcast_to(weight.scale, (*stack, 1, num_outputs)).reshape(-1, num_outputs)
-    leading_ones = [1] * (len(use.view.shape) - 1)
-    scale = all_scales[matrix][columns].reshape(*leading_ones, -1)
-
-    has_all_rows = np.array_equal(rows, range(len(values)))
-    has_all_columns = np.array_equal(columns, range(num_outputs))
-    if not (has_all_rows and has_all_columns):
-        values = values[rows][:, columns]
-    return weight.replace(values.reshape(use.view.shape), scale)

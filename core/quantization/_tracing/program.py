@@ -28,12 +28,13 @@ from jax.sharding import PartitionSpec
 
 from ...jax_tools.trees import named_leaves
 from . import all_gathers, sharding, shards
+from .cpu_rewrites.planner import make_planner
 from .editions import CURRENT_EDITION, Edition
 from .layer_slices import FloatWeights
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView
 from .products import Rounding, Use
-from .reader.interpreter import Reader, make_planner
+from .reader.interpreter import Reader
 from .reader.tracker import Notes, Tracker
 from .reader.weight_table import WeightTable
 from .stored import Stored, is_stored

@@ -39,7 +39,7 @@ from ..formats._stepped import SingleStep, Stepped
 from ..granularity import CHANNEL
 from ..policy import Policy, quantize_rows
 from ..quantizer import Quantizer
-from . import candidates, convolutions, weights
+from . import candidates, convolution_methods, weights
 from .activations import Site
 from .layouts import Layout
 from .products import Use
@@ -151,7 +151,7 @@ def _choose_for_candidate(
     # frozen, sparse matrix, such as a filter bank, with errors.
     if candidates.is_filter(name, survey, constants.get(name)):
         return candidates.FILTER
-    is_native = candidate.convolution in (convolutions.PIXELS, convolutions.PATCHES)
+    is_native = candidate.convolution in (convolution_methods.PIXELS, convolution_methods.PATCHES)
     if isinstance(quantizer, SingleStep) and is_native:
         # The native convolution multiplies 8-bit values exactly only up to this magnitude.
         quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
@@ -217,7 +217,7 @@ def _choose_for_any_weight(
         return "not used in a matmul" if uses or is_named else candidates.UNUSED
     # Matmuls can always read bit-packed values. A convolution can if it runs as a matmul of
     # patches, as it does with one input scale per patch, or in the native kernel.
-    fits_native_kernel = convolutions.fits_kernel(quantizer, site.quantizer) and (
+    fits_native_kernel = convolution_methods.fits_kernel(quantizer, site.quantizer) and (
         quantizer.blocks.kind != "group"
     )
     has_row_scales = site.quantizer is not None and site.quantizer.blocks == CHANNEL
@@ -344,4 +344,6 @@ def _is_faster_in_integers(layout: Layout, use: Use) -> bool:
     """Whether a convolution has an integer method that is faster than convolving in float."""
     if use.rows is None or use.axes is None:
         return False
-    return convolutions.choose_method(layout, use.view, use.axes) != convolutions.FLOAT
+    return (
+        convolution_methods.choose_method(layout, use.view, use.axes) != convolution_methods.FLOAT
+    )

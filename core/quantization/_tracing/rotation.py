@@ -38,7 +38,7 @@ from ...kernels.matmul.smoothing import Smoothing, SwitchedSmoothing
 from ..formats._stepped import Stepped
 from ..quantizer import with_gradients_of
 from ..tensor import Quantized, dequantize
-from . import convolutions
+from . import convolution_methods
 from .editions import Edition
 from .layouts import Layout
 from .sharding import gather_last_axis
@@ -72,8 +72,8 @@ def cut_inputs(layout: Layout, convolution: str) -> Blocks:
     padding = -inputs % GROUP
     # The "pixels" method quantizes each input pixel once, which works only if all taps smooth and
     # rotate its channels alike.
-    is_by_pixel = convolution == convolutions.PIXELS
-    taps = inputs // convolutions.count_channels(layout) if is_by_pixel else 1
+    is_by_pixel = convolution == convolution_methods.PIXELS
+    taps = inputs // convolution_methods.count_channels(layout) if is_by_pixel else 1
     # The rotation is the largest power of two, up to the limit, that divides the inputs of a tap.
     return Blocks(padding, taps, math.gcd((inputs + padding) // taps, _MAX_ROTATION))
 

@@ -146,12 +146,6 @@ def _list_factors(recipe: Recipe, weight: jax.Array) -> set[bytes] | None:
     return {vector.tobytes() for vector in np.asarray(factors).reshape(-1, factors.shape[-1])}
 
 
-def find_mesh_sizes() -> Shape:
-    """Returns the sizes of the axes of the `jax.shard_map` or `jax.pmap` around this call."""
-    mesh = jax.sharding.get_abstract_mesh()
-    return tuple(mesh.shape[name] for name in mesh.manual_axes)
-
-
 def _widen(
     recipe: Recipe, shape: list[int], axis: int, shards: int, stacks_outputs: bool
 ) -> Layout | None:

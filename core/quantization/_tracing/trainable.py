@@ -43,7 +43,7 @@ from ...kernels.matmul.smoothing import factors_of, with_factors
 from ..formats._stepped import Stepped
 from ..quantizer import Params, Quantizer, round_clip, with_gradients_of
 from ..tensor import Quantized, dequantize
-from . import constants, convolutions, rotation, sharding, weights
+from . import constants, convolution_methods, rotation, sharding, weights
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .lora import Adapters
@@ -289,10 +289,10 @@ def _average_over_taps(gains: jax.Array, stored: Stored) -> jax.Array:
 
     The "pixels" method quantizes each input pixel once for all taps, so their gains must agree.
     """
-    if stored.convolution != convolutions.PIXELS or stored.layout is None:
+    if stored.convolution != convolution_methods.PIXELS or stored.layout is None:
         return gains
     # [..., taps, channels]
-    by_tap = gains.reshape(*gains.shape[:-1], -1, convolutions.count_channels(stored.layout))
+    by_tap = gains.reshape(*gains.shape[:-1], -1, convolution_methods.count_channels(stored.layout))
     return jnp.broadcast_to(by_tap.mean(-2, keepdims=True), by_tap.shape).reshape(gains.shape)
 
 

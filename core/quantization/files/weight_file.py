@@ -36,7 +36,7 @@ from ...files import whole_file
 from ...kernels import integers
 from ...kernels.matmul.layout import PackedCodes
 from ...kernels.matmul.smoothing import SwitchedSmoothing, split
-from .._tracing import convolutions
+from .._tracing import convolution_methods
 from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.stored import MergedAdapter, Stored, StoredInFormat, is_stored
@@ -185,7 +185,7 @@ def _deserialize_weight(fields: dict[str, Any], tensors: Tensors, prefix: str) -
     if fields["layout"]:
         layout_shape, *axes = map(tuple, fields["layout"])  # the stack, input and output axes
         layout = Layout(layout_shape, Axes(*axes))
-    if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
+    if (method := fields.get("convolution", "")) not in ("", *convolution_methods.METHODS):
         raise ValueError(f"the file header names an unknown convolution method {method!r}")
     smoothing = _pop_if_present(tensors, f"{prefix}smoothing")
     if (is_rotated := _pop_if_present(tensors, f"{prefix}is_rotated")) is not None:

@@ -23,7 +23,7 @@ from ...guards import user_warnings
 from ...jax_tools import current_trace
 from ...jax_tools.trees import count_bytes, join, named_leaves
 from .. import _serialization
-from .._tracing import convolutions
+from .._tracing import convolution_methods
 from .._tracing.stored import StoredInFormat, is_stored
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
 from ..files import network_file
@@ -300,7 +300,7 @@ def name_float_convolutions(params: Any) -> tuple[str, ...]:
         if is_stored(leaf)
         and leaf.convolution
         # The method was chosen as float, or the inputs have no quantizer.
-        and (leaf.convolution == convolutions.FLOAT or leaf.activation is None)
+        and (leaf.convolution == convolution_methods.FLOAT or leaf.activation is None)
     )
 
 

@@ -24,7 +24,7 @@ import numpy as np
 
 from ...kernels.convolution.cpu import MAX_BYTE_CODE
 from ...kernels.matmul.layout import GROUP, PackedCodes
-from .._tracing import convolutions
+from .._tracing import convolution_methods
 from .._tracing.layouts import Layout
 from .._tracing.rotation import cut_inputs, draw_signs
 from .._tracing.stored import Stored, rotate
@@ -95,7 +95,7 @@ def round_weight(
     """
     *stack, inputs, outputs = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
-    is_native = convolution in (convolutions.PIXELS, convolutions.PATCHES)
+    is_native = convolution in (convolution_methods.PIXELS, convolution_methods.PATCHES)
     max_byte_code = MAX_BYTE_CODE if is_native else 127
     section = find_section(inputs, damping) or inputs + padding
 

@@ -14,7 +14,6 @@ Terms:
     operand     a jaxpr variable that enters attention, with its layout
     adjustment  a scale, bias or mask applied to the scores before the softmax
     hidden      masked out; `fill` is the score of such a key
-    plan        a jaxpr in which one `AttentionStep` replaces the equations of each attention
 """
 
 import dataclasses
@@ -29,18 +28,14 @@ import numpy as np
 from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
-from ....jax_tools.guarded_softmax import is_guarded_softmax
-from ....jax_tools.jaxprs import called_jaxpr, context_of, open_jaxpr
+from ....jax_tools.jaxprs import context_of
 from ....kernels.attention import cpu
 from ....kernels.choice import choose
-from ....kernels.cpp import calls
 from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention
-from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among
+from .inlining import FlatProgram, inline_calls, variables_among
 from .labels import Labels, Layout, finest
 
-# The parameters in which control flow keeps the jaxprs that may hold attention.
-_BODIES = {"scan": "jaxpr", "while": "body_jaxpr", "cond": "branches", "remat2": "jaxpr"}
 _ARITHMETIC = {
     "mul": operator.mul,
     "div": operator.truediv,
@@ -49,45 +44,23 @@ _ARITHMETIC = {
 }
 
 
-def has_kernel() -> bool:
-    """Returns whether the native kernel is built and registered."""
-    return calls.register()
+def replace_attention(closed: Any, encloses_attention: Callable[[JaxprEqn], bool]) -> Any:
+    """Returns a jaxpr with each attention as one `AttentionStep`; itself if it has none.
 
-
-class Planner:
-    """Finds the attention of jaxprs, and searches each only once."""
-
-    def __init__(self) -> None:
-        self._plans: dict[Any, Any] = {}
-
-    def plan(self, closed: Any) -> Any:
-        """Returns a jaxpr with each attention as one `AttentionStep`; unchanged if it has none."""
-        if closed not in self._plans:
-            self._plans[closed] = self._search(closed)
-        return self._plans[closed]
-
-    def encloses_attention(self, equation: JaxprEqn) -> bool:
-        """Returns whether an equation is a call, loop or branch with attention in it."""
-        return any(self.plan(body) is not body for body in _bodies(equation))
-
-    def _search(self, closed: Any) -> Any:
-        """Returns a jaxpr with each attention as one `AttentionStep`; itself if it has none."""
-        if not _has_exponential(closed):  # true of most calls, and quicker to see
-            return closed
-        # Attention may span nested calls, so the search runs on one flat list of equations.
-        program = inline_calls(closed)
-        attentions = find_attention(program)
-        if not attentions and not any(map(self.encloses_attention, program.eqns)):
-            return closed
-        program = gelu.replace_erfc(program)  # of the feed-forward networks beside attention
-        # A step takes the place of its last equation, before which all its operands are computed.
-        steps = {id(attention.equations[-1]): AttentionStep(attention) for attention in attentions}
-        replaced = {
-            id(equation) for attention in attentions for equation in attention.equations[:-1]
-        }
-        kept = [equation for equation in program.eqns if id(equation) not in replaced]
-        equations = [steps.get(id(equation), equation) for equation in kept]
-        return program._replace(eqns=equations)
+    `encloses_attention` tells whether a loop or branch among its equations has any.
+    """
+    # Attention may span nested calls, so the search runs on one flat list of equations.
+    program = inline_calls(closed)
+    attentions = find_attention(program)
+    if not attentions and not any(map(encloses_attention, program.eqns)):
+        return closed
+    program = gelu.replace_erfc(program)  # of the feed-forward networks beside attention
+    # A step takes the place of its last equation, before which all its operands are computed.
+    steps = {id(attention.equations[-1]): AttentionStep(attention) for attention in attentions}
+    replaced = {id(equation) for attention in attentions for equation in attention.equations[:-1]}
+    kept = [equation for equation in program.eqns if id(equation) not in replaced]
+    equations = [steps.get(id(equation), equation) for equation in kept]
+    return program._replace(eqns=equations)
 
 
 class AttentionStep:
@@ -336,22 +309,4 @@ def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequenc
 
     return jax.jvp(
         call_with_perturbed, [primals[n] for n in perturbed], [tangents[n] for n in perturbed]
-    )
-
-
-def _bodies(equation: JaxprEqn) -> Sequence[Any]:
-    """Lists the jaxprs of a plain call, a loop, a branch or a checkpoint; others have none."""
-    name, options = equation.primitive.name, equation.params
-    if name in _BODIES:
-        return options["branches"] if name == "cond" else [options[_BODIES[name]]]
-    return [called_jaxpr(equation)] if is_plain_call(equation) else []
-
-
-def _has_exponential(closed: Any) -> bool:
-    """Returns whether a jaxpr or any of its bodies may have a softmax."""
-    return any(
-        equation.primitive.name == "exp"
-        or is_guarded_softmax(equation)
-        or any(map(_has_exponential, _bodies(equation)))
-        for equation in open_jaxpr(closed)[0].eqns
     )

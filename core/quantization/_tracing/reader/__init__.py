@@ -9,6 +9,7 @@ A float weight is only observed.
     custom_calls  the rule for calls with a `custom_jvp` or `custom_vjp`
     operations    the rules that follow a weight through a single operation
     matmuls       the rule for matmuls and convolutions, where a weight's path ends
+    restating     restates such an equation as a `Product`
     tracker       `Tracker`, the state that the rules share, which reports each use to an observer
     weight_table  `WeightTable`, the immutable facts about the weights
 

@@ -36,8 +36,6 @@ from ..stored import Stored
 from ..views import View
 from .tracker import Evaluate, Notes, Tracker
 
-PRIMITIVES = ("scan", "while", "cond", "remat2", "shard_map")  # "remat2" is `jax.checkpoint`
-
 
 def run(
     equation: JaxprEqn, operands: list[Any], tracker: Tracker, evaluate: Evaluate

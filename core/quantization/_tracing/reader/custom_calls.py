@@ -26,6 +26,7 @@ from ..operands import (
     map_views,
 )
 from ..stored import Stored
+from . import weight_table
 from .tracker import Evaluate, Tracker
 from .weight_table import WeightTable, with_derivative_of
 
@@ -60,7 +61,7 @@ def run(
     shares_forward_pass = (
         weights.may_run_forward_rule(operands)
         and all(
-            forward_rules.passes_gradients(stored[name], quantizer)
+            weight_table.passes_gradients(stored[name], quantizer)
             for name, quantizer in body_matmuls.quantizers.items()
         )
         and not any(map(is_tracked, values))

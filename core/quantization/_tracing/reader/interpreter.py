@@ -1,23 +1,25 @@
 """Interprets a jaxpr equation by equation, and chooses the rule for each.
 
 Calls are inlined; control flow and custom derivatives are preserved. On request, attention is
-recognized and computed by a native kernel.
+recognized and computed by a native kernel. The rules for control flow, custom derivatives and
+convolutions are imported at the first equation that needs them.
 """
 
 import dataclasses
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import jax
 from jax.extend.core import JaxprEqn
 
-from .... import depthwise
 from ....guards import user_warnings
 from ....jax_tools import call_rewrites
 from ....jax_tools.jaxprs import (
     CALLS,
     CHECKPOINTS,
+    CONTROL_FLOW,
+    CONVOLUTIONS,
     CUSTOM_DERIVATIVES,
     CUSTOM_VMAP,
     KERNEL_CHOICE,
@@ -28,20 +30,21 @@ from ....jax_tools.jaxprs import (
     open_jaxpr,
 )
 from .. import (
-    custom_derivatives,
     dropconnect,
     products,
 )
-from ..cpu_rewrites import attention
-from ..cpu_rewrites.attention import AttentionStep, Planner
+from ..cpu_rewrites.planner import Planner
 from ..operands import (
     Concatenation,
     WeightView,
     is_tracked,
     list_views,
 )
-from . import control_flow, custom_calls, operations
+from . import operations
 from .tracker import Tracker
+
+if TYPE_CHECKING:
+    from ..cpu_rewrites.attention import AttentionStep
 
 # A checkpoint is rebuilt around its body; `custom_calls` handles custom derivatives.
 _INLINED = CALLS - CHECKPOINTS
@@ -49,11 +52,6 @@ _QUANTIZING_CALLS = ("round_rotated", "_round_weight")  # jitted in `rotation` a
 # Release 0.5.0 took the values of the weights that enter these, and of those that a loop, a branch
 # or a checkpoint carries or returns.
 _OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
-
-
-def make_planner() -> Planner | None:
-    """Returns a `Planner`, which finds attention in jaxprs; None without the native kernel."""
-    return Planner() if attention.has_kernel() else None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -100,7 +98,7 @@ class Reader:
             survey.add_equation(equation, weight_names, settled_operands, settled_results)
         return results
 
-    def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
+    def _run(self, equation: "JaxprEqn | AttentionStep", operands: list[Any]) -> Sequence[Any]:
         """Evaluates one equation, by the first rule that applies to its primitive and operands.
 
         An equation without weights runs unchanged (`bind`), unless a native CPU kernel replaces it.
@@ -108,7 +106,7 @@ class Reader:
         """
         tracker, weights = self.tracker, self.tracker.weights
         # With a `planner`, attention and calls with a registered rewrite run in native kernels.
-        if isinstance(equation, AttentionStep):
+        if not isinstance(equation, JaxprEqn):
             return self._attend(equation, operands)
         if self.planner and (rewrite := call_rewrites.find(equation)):
             return rewrite.run(*map(tracker.as_array, operands))
@@ -127,10 +125,17 @@ class Reader:
             has_tracked |= any(map(tracker.survey.find_table, operands))
         if not has_tracked and not (self.planner and self.planner.encloses_attention(equation)):
             # A `planner` also permits the faster primitive for depthwise convolutions.
-            return bind(depthwise.specialize(equation) if self.planner else equation, operands)
+            if self.planner and name in CONVOLUTIONS:
+                from .... import depthwise
+
+                equation = depthwise.specialize(equation)
+            return bind(equation, operands)
 
         evaluate = functools.partial(_evaluate, self.planner)
         if name in CUSTOM_DERIVATIVES and weights.is_training_any(operands):
+            from .. import custom_derivatives
+            from . import custom_calls
+
             # Training must keep the custom derivative, except that of a reference implementation,
             # whose body has the same derivative.
             is_reference = custom_derivatives.is_reference(equation)
@@ -146,7 +151,9 @@ class Reader:
             return self.evaluate(called_jaxpr(equation), operands)
         if name == "shard_map" and not has_tracked:
             return bind(equation, operands)
-        if name in control_flow.PRIMITIVES:
+        if name in CONTROL_FLOW:
+            from . import control_flow
+
             return control_flow.run(equation, operands, tracker, evaluate)
         if (results := operations.run(equation, operands, tracker, self._call)) is not None:
             return results
@@ -154,7 +161,7 @@ class Reader:
         operands = [tracker.as_array(x) if isinstance(x, Concatenation) else x for x in operands]
         return self._run(equation, operands)
 
-    def _attend(self, step: AttentionStep, operands: list[Any]) -> Sequence[Any]:
+    def _attend(self, step: "AttentionStep", operands: list[Any]) -> Sequence[Any]:
         """Computes attention in the native kernel, unless a query, key or value is a weight.
 
         `step` stands for all equations of one attention, which its jaxpr `original` holds.

@@ -9,11 +9,12 @@ from jax.extend.core import JaxprEqn
 
 from ....jax_tools.jaxprs import bind
 from ...quantizer import Params
-from .. import products, sharding
+from .. import sharding
 from ..operands import WeightView, multiply_parts, replace_at
 from ..products import Product, Use
 from ..stored import Stored
 from ..views import View
+from . import restating
 from .tracker import Call, Tracker
 from .weight_table import WeightTable, with_derivative_of
 
@@ -74,7 +75,7 @@ def _describe_product(
     # replicated, since these rows are only observed, and never multiplied.
     replicated = [x if n == weight_index else sharding.replicate(x) for n, x in enumerate(operands)]
     masked = weight.values if weight.dropout else None
-    return products.arrange(equation, replicated, weight_index, weight.name, weight.view, masked)
+    return restating.arrange(equation, replicated, weight_index, weight.name, weight.view, masked)
 
 
 def _find_split_points(
@@ -112,7 +113,7 @@ def _multiply_stored(
         view: View, arrays: list[Any], stored: Stored, clips: Params
     ) -> jax.Array:
         masked = arrays[weight_index]
-        product = products.arrange(equation, arrays, weight_index, weight.name, view, masked)
+        product = restating.arrange(equation, arrays, weight_index, weight.name, view, masked)
         assert product is not None
         return product.run(stored, (quantizer, clips))
 

@@ -10,8 +10,9 @@ import jax.numpy as jnp
 
 from ....jax_tools import varying
 from ....jax_tools.lasting_derivatives import lasting_jvp
+from ....kernels.matmul.layout import PackedCodes
+from ...quantizer import Quantizer
 from .. import (
-    forward_rules,
     sharding,
 )
 from ..editions import CURRENT_EDITION, Edition
@@ -22,7 +23,7 @@ from ..operands import (
     WeightView,
     list_views,
 )
-from ..stored import Stored, read
+from ..stored import Stored, is_fused, read
 
 
 @dataclasses.dataclass(frozen=True)
@@ -111,7 +112,7 @@ class WeightTable:
             return False
         quantized = (self.stored[x.name] for x in weights)
         is_straight_through = all(
-            forward_rules.passes_gradients(stored, stored.activation) for stored in quantized
+            passes_gradients(stored, stored.activation) for stored in quantized
         )
         return is_straight_through and self.is_training_any(operands)
 
@@ -159,3 +160,9 @@ def with_derivative_of(value: Any, source: Any) -> Any:
 
 
 with_derivative_of.defjvp(lambda primals, tangents: (with_derivative_of(*primals), tangents[1]))
+
+
+def passes_gradients(weight: Stored, quantizer: Quantizer | None) -> bool:
+    """Tells whether the gradients of a product are those of its inputs before their rounding."""
+    is_packed = isinstance(weight.codes.codes, PackedCodes)
+    return quantizer is None or (is_packed and is_fused(quantizer))
