@@ -9,7 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ...core.gossip import gossip, local_sgd, push_sum, topology
+from ...core.gossip import delayed_mean, gossip, local_sgd, push_sum, topology
 from ...core.gradient_compression import (
     compressed_gossip,
     low_rank,
@@ -27,7 +27,7 @@ _OPTIMIZERS: dict[str, Callable[[int], optax.GradientTransformation]] = {
     "ring": lambda n: gossip.dpsgd(SGD, topology.ring(n), order="awc"),
     "random_ring": lambda n: gossip.dpsgd(SGD, topology.random_ring(n, seed=0), order="awc"),
     "one_peer": lambda n: gossip.dpsgd(SGD, topology.one_peer_exponential(n), order="awc"),
-    "delay_by_one": lambda n: gossip.delay_by_one(SGD, n),
+    "delay_by_one": lambda n: delayed_mean.delay_by_one(SGD, n),
     "push_sum": lambda n: optax.chain(
         SGD, push_sum.push_sum((np.eye(n) + np.roll(np.eye(n), 1, 1)) / 2)
     ),

@@ -10,9 +10,9 @@ import jax.numpy as jnp
 
 from ...core import quantization
 from ...core.quantization import CHANNEL, gptq
-from ...core.quantization._tracing.candidates import find_candidates
 from ...core.quantization._tracing.stored import BY_ROW
 from ...core.quantization.pretrained import _divergence, _rounding, distillation
+from ...core.quantization.pretrained._candidates import find_candidates
 from .program import Budget, Program, step
 
 SIZE = 256

@@ -8,7 +8,8 @@ import jax.numpy as jnp
 import optax
 
 from ...core.gossip import topology
-from ...core.gossip.gossip import delay_by_one, dpsgd
+from ...core.gossip.delayed_mean import delay_by_one
+from ...core.gossip.gossip import dpsgd
 from ...core.gossip.local_sgd import local_steps
 from ...core.gradient_compression import diloco, low_rank_adamw, sparse_adamw, sparse_sgd
 from ...core.gradient_compression.local_muon import muloco

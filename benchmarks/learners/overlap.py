@@ -26,7 +26,7 @@ from jax.experimental import topologies
 from gossamer.benchmarks._harness import peers
 from gossamer.benchmarks.analysis import overlap
 from gossamer.core import learners
-from gossamer.core.gossip import gossip, hierarchical, topology, unroll
+from gossamer.core.gossip import delayed_mean, gossip, hierarchical, topology, unroll
 from gossamer.core.gossip.topology import Topology
 from gossamer.core.training import loop
 from gossamer.core.training.step import Loss
@@ -106,7 +106,7 @@ def build_rows(inner: optax.GradientTransformation) -> dict[str, Row]:
         "nodes of 2 on a ring, AWC": Row(
             lambda graph: hierarchical.node_dpsgd(inner, graph, 2, order="awc"), of_nodes
         ),
-        "delay by one, form A": Row(lambda graph: gossip.delay_by_one(inner, N), ring),
+        "delay by one, form A": Row(lambda graph: delayed_mean.delay_by_one(inner, N), ring),
         "mean of gradients": Row(lambda graph: optax.chain(gossip.all_reduce(), inner), ring),
     }
 

@@ -7,12 +7,12 @@ from . import topology as topology
 from . import topology_algebra as topology_algebra
 from . import topology_figures as topology_figures
 from . import unroll as unroll
-from .gossip import Form as Form
+from .delayed_mean import Form as Form
+from .delayed_mean import delay_by_one as delay_by_one
+from .delayed_mean import gradient_params as gradient_params
 from .gossip import Order as Order
 from .gossip import all_reduce as all_reduce
 from .gossip import consensus_distance as consensus_distance
-from .gossip import delay_by_one as delay_by_one
 from .gossip import dpsgd as dpsgd
-from .gossip import gradient_params as gradient_params
 from .gossip import mix as mix
 from .mixing_matrix import Topology as Topology

@@ -13,13 +13,13 @@ from .in_layers.sites import deploy_variables as deploy_variables
 from .learned_clipping import pact as pact
 from .learned_clipping import pact_plus as pact_plus
 from .modules.checkpoints import upgrade_checkpoint as upgrade_checkpoint
+from .packed.fine_tuning import trainable as trainable
 from .packed.loading import load_pretrained as load_pretrained
 from .packed.network import PretrainedNetwork as PretrainedNetwork
 from .packed.network import deployed as deployed
+from .packed.other_runtimes import quantized_weights as quantized_weights
 from .packed.packing import pack_model as pack_model
-from .packed.packing import quantized_weights as quantized_weights
 from .packed.packing import round_weights as round_weights
-from .packed.packing import trainable as trainable
 from .packed.self_contained import StandaloneModel as StandaloneModel
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Policy as Policy

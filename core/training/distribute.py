@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, NoReturn
 import optax
 
 from .. import gradient_compression
-from ..gossip import gossip, local_sgd
+from ..gossip import delayed_mean, gossip, local_sgd
 from ..gradient_compression import compressed_gossip, error_feedback, low_rank
 from ..gradient_compression.diloco_recipe import diloco
 from ..gradient_compression.local_muon import count_local_steps, muloco
@@ -175,7 +175,7 @@ def distribute(
         links = (rule, mean) if compression.of == "updates" else (mean, rule)
         return optax.chain(*links)
     if learners.algorithm == "delay_by_one":
-        return gossip.delay_by_one(rule, learners.number, axis_name=axis_name)
+        return delayed_mean.delay_by_one(rule, learners.number, axis_name=axis_name)
     if compression.gossip_bits < 32:
         code = compressed_gossip.few_bits(compression.gossip_bits)
         mix = compressed_gossip.compressed_mix(learners.build(), code, axis_name=axis_name)

@@ -25,7 +25,7 @@ import numpy as np
 import optax
 
 from .. import learners
-from ..gossip import gossip
+from ..gossip import delayed_mean, gossip
 from ..gradient_compression.error_feedback import ErrorFeedbackState
 from ..jax_tools import global_arrays, trees, varying
 from ..programs.split_step import SplitStep
@@ -273,7 +273,7 @@ def train_step(
         weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
         gradient = gradient_in_parts(weighted, num_parts)
         # `gradient_params` gives the current parameters, or those of a delayed optimizer.
-        params = gossip.gradient_params(state.opt_state, state.params)
+        params = delayed_mean.gradient_params(state.opt_state, state.params)
         (value, details), gradients = gradient(params, batch, key)
         statistics = state.statistics
         if statistics_decay is not None:

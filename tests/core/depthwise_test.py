@@ -14,8 +14,8 @@ import gossamer
 from gossamer.core import depthwise
 from gossamer.core.kernels.cpp import calls
 from gossamer.core.quantization import deployed
-from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization.pretrained._blocks import CutFunction
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 
 CASES = [  # image, kernel, options
     ((2, 9, 4), (4, 1, 3), {"dimension_numbers": ("NWC", "OIW", "NCW"), "padding": "SAME"}),

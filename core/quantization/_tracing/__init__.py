@@ -34,6 +34,7 @@ Following weights:
     shards              weights that enter a `shard_map`
     all_gathers         weights that are gathered from their shards
     sharding            explicit shardings of codes and results
+    float_weights       a float weight that travels beside its codes, for `layer_slices`
     layer_slices        quantizes a layer inside the scan or checkpoint that uses it
     survey              what the reader has seen of each weight
 

@@ -19,7 +19,7 @@ from .arguments import is_array
 from .cpu_rewrites.inlining import FlatProgram
 from .cpu_rewrites.planner import make_planner
 from .effects import Effects
-from .layer_slices import FloatWeight
+from .float_weights import FloatWeight
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView, is_tracked, list_views, map_views
 from .plan import Decision, Parameter

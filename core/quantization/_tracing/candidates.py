@@ -23,19 +23,16 @@ Terms:
 
 import dataclasses
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import jax.numpy as jnp
 
-from ...jax_tools.trees import named_leaves
-from . import constants, convolution_methods, routers, weights
+from . import constants, convolution_methods, weights
 from .layouts import Layout
 from .products import Use
-from .program import Program
 from .survey import Survey
 from .views import View
-from .zeros import has_structural_zeros
 
 Batch = tuple[Any, ...]  # the inputs of a function
 
@@ -104,33 +101,6 @@ class Candidate:
         """Returns the candidate for one layer, ``parameter[layer : layer + 1]``."""
         layout = dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:]))
         return Candidate(layout, self.is_multiplied, convolution=self.convolution)
-
-
-def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
-    """Returns the matrices and tables of a function, by name, in the order of their first use."""
-    leaves = dict(named_leaves(params))
-    large = [name for name, x in leaves.items() if is_large(x)]
-    program = Program.of(apply, params, batch)
-    # The survey records how the traced function uses each large parameter.
-    survey = program.survey([*leaves.values()], batch, large)
-    # Routers choose the experts of a mixture of experts, a choice that quantization would change.
-    router_names = routers.find_routers(program.jaxpr, program.names)
-    buffer_kinds = find_constants(leaves)
-
-    found = {}
-    for name in survey.uses:
-        if name in router_names:
-            continue
-        buffer_kind = buffer_kinds.get(name)
-        candidate = judge(name, leaves[name].shape, survey, buffer_kind)
-        if not isinstance(candidate, Candidate) or is_filter(name, survey, buffer_kind):
-            continue
-        # A triangular or banded matrix stays in float: calibration would fill its zeros, even
-        # without a rotation.
-        if candidate.is_multiplied and has_structural_zeros(leaves[name]):
-            continue
-        found[name] = candidate
-    return found
 
 
 def find_constants(params: Mapping[str, Any]) -> dict[str, str]:

@@ -51,7 +51,6 @@ from . import (
     lora,
     recipes,
     weights,
-    zeros,
 )
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
@@ -378,7 +377,10 @@ class Plan(Opaque):
             self._array_ids = {**self._array_ids, name: id(source)}
             if finds_buffers:
                 self.constants = self.constants | candidates.find_constants({name: array})
-            elif zeros.has_structural_zeros(array):
+                continue
+            from . import zeros  # late: only older editions read them here
+
+            if zeros.has_structural_zeros(array):
                 self._unrotated |= {name}
             else:
                 self._unrotated -= {name}

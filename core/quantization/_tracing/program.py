@@ -30,7 +30,7 @@ from ...jax_tools.trees import named_leaves
 from . import all_gathers, sharding, shards
 from .cpu_rewrites.planner import make_planner
 from .editions import CURRENT_EDITION, Edition
-from .layer_slices import FloatWeights
+from .float_weights import FloatWeights
 from .lora import Adapters, list_factors, select_bypassed
 from .operands import WeightView
 from .products import Rounding, Use

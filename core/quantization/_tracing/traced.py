@@ -57,7 +57,7 @@ from . import (
 from .activations import Site
 from .arguments import is_array, is_key, split_static
 from .effects import Effects
-from .layer_slices import FloatWeight
+from .float_weights import FloatWeight
 from .lora import Adapters, list_factors
 from .plan import Decisions, Plan, find_matrices
 from .products import Use

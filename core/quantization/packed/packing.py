@@ -1,4 +1,4 @@
-"""Converts between packed weights and the float weights that an optimizer trains.
+"""Packs the float weights that an optimizer has trained.
 
 A packed weight (`Stored`) holds quantized values ("codes") and scales. A `Trainable` wraps a float
 weight with its clipping thresholds ("clips") and its "rounding", the rule by which it is quantized:
@@ -15,86 +15,20 @@ from typing import Any, overload
 import jax
 import jax.numpy as jnp
 
-from ...jax_tools.trees import join, named_leaves
+from ...jax_tools.trees import join
 from ...replicas.copies import average_copies
 from .. import qat_transform
 from .._tracing import plan, weights
-from .._tracing.editions import CURRENT_EDITION, find_edition
-from .._tracing.stored import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
-from .._tracing.trainable import Grid, Recipe, is_trainable, of_stored, register_with_flax
+from .._tracing.trainable import Grid, Recipe, is_trainable
 from ..dequantization import as_floats, warn_of_split_groups
 from ..in_layers.layer_variables import CLIPS
 from ..modules import equinox_states, frameworks, marks, named_policies, seen_calls
 from ..modules.frameworks import ModuleFunction, as_function
-from ..policy import dequantize_tree, is_quantized
+from ..policy import dequantize_tree
 from ..qat import QuantizedNetwork, find_function
-from ..scaled_weights import as_scaled, share_global_scales
 from . import batch_statistics
 from .network import PretrainedNetwork, describe
-
-
-def trainable(params: Any, *, release: str | None = None) -> Any:
-    """Converts packed quantized weights to float parameters that any optimizer can fine-tune.
-
-    Pass the result to the network's `apply`, or to a function wrapped in `deployed`. Before
-    training, the outputs are exactly those of the packed weights. Training can change the quantized
-    values themselves, which `distill` leaves frozen. Afterwards, pack the weights again with
-    `pack_model`.
-
-    Use `trainable` when you start from a packed model, such as the result of `quantize_pretrained`.
-    For quantization-aware training of a float model, `quantize` is recommended; use
-    `straight_through` if you can change only the optimizer, or `fake_quantize` to write your own
-    quantized layers.
-
-    Args:
-        params: the parameters of a `PretrainedNetwork`, a subtree of them, or its `module`.
-        release: pass "0.5.0" for a checkpoint or packed file of that release, in which the
-            quantization range did not grow with the weights. By default, each weight keeps the
-            rules that it was packed with.
-
-    Returns:
-        A pytree or module like `params`, with float arrays in place of each packed weight.
-
-    Example:
-        >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
-        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
-        >>> small = gossamer.quantize_pretrained(apply, params, batches)
-        >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
-        >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
-    """
-    edition = find_edition(release)
-    # An NNX or Equinox module holds its own arrays: convert these, and bind them to a copy.
-    if isinstance(function := as_function(params), ModuleFunction):
-        module_weights = function.library.find_weights(params).values()
-        if any(isinstance(weight, plan.Parameter) for weight in module_weights):
-            return params  # A module from `quantize` has trainable float weights already.
-        arrays = function.library.take_arrays(params)
-        return function.bind(trainable(arrays, release=release))
-    if not has_weights(params):
-        raise ValueError(
-            "`params` contains no quantized weights. Pass `trainable` the `.params` of a network "
-            "returned by `quantize_pretrained`, `pack_model` or `load_pretrained`."
-        )
-    if any(map(is_quantized, jax.tree.leaves(params, is_weight))):
-        raise ValueError(
-            "`params` holds the codes of a speech model with a named policy. Convert them with "
-            "the quantized model's `from_float(params)`, or open a recognizer's file with "
-            "`gossamer.speech.load_trainable`."
-        )
-    register_with_flax()
-
-    def unpack(path: Any, leaf: Any) -> Any:
-        """Converts a packed weight to a `Trainable`; returns any other leaf unchanged."""
-        if not is_stored(leaf):
-            return leaf
-        # A file of release 0.5.0 does not record its edition, so `release` supplies it.
-        is_older_release = edition < CURRENT_EDITION.in_files
-        stored = dataclasses.replace(leaf, edition=edition) if is_older_release else leaf
-        return of_stored(stored, join(path))
-
-    return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)
 
 
 @overload
@@ -172,8 +106,8 @@ def pack_model(
     if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
         return packed_by_layers
     has_packed_params = is_network or has_weights(params)
-    function, params = _collect_trained_weights(model, params, clips)
-    _check_has_quantized_weights(params)
+    function, params = collect_trained_weights(model, params, clips)
+    check_has_quantized_weights(params)
     params = jax.tree.map_with_path(_pack_leaf, params, is_leaf=is_weight)
     params = _restore_dtypes(model, params)
     if module is not None:
@@ -231,47 +165,13 @@ def round_weights(model: Any, params: Any = None, clips: Clips | None = None) ->
     if (packed_by_layers := _pack_if_named_policy(model, params, clips)) is not None:
         variables = {name: x for name, x in packed_by_layers.params.items() if name != CLIPS}
         return variables | {"params": dequantize_tree(variables["params"])}
-    function, params = _collect_trained_weights(model, params, clips)
-    _check_has_quantized_weights(params)
+    function, params = collect_trained_weights(model, params, clips)
+    check_has_quantized_weights(params)
     warn_of_split_groups(params)  # The converters need whole groups of 32 inputs per scale.
     floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
     if isinstance(function, ModuleFunction):
         return function.library.copy_in_float(function.module, floats)
     return _restore_dtypes(model, floats)
-
-
-def quantized_weights(model: Any, params: Any = None) -> Any:
-    """Returns a model's quantized values and scales, for export to another runtime.
-
-    Args:
-        model: the result of `quantize` or `straight_through`, with the `int4`, `mxfp4`, `nvfp4` or
-            `q4_0` policy; or the result of `quantize_pretrained` with one of them.
-        params: the trained variables, or the optimizer state for `straight_through`. Omit it for an
-            NNX or Equinox module, which stores its weights itself, and for a `PretrainedNetwork`.
-
-    Returns:
-        The parameter pytree, with a `ScaledWeight` in place of each quantized weight. For an NNX or
-        Equinox module, a dictionary keyed by parameter path.
-
-    Example:
-        >>> import flax.linen as nn
-        >>> model, x = gossamer.quantize(nn.Dense(32), gossamer.int4()), jnp.ones((2, 256))
-        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
-        >>> kernel = gossamer.quantized_weights(model, variables)["params"]["kernel"]
-        >>> kernel.values.shape, kernel.scales.shape
-        ((32, 256), (32, 2))
-    """
-    _, params = _collect_trained_weights(model, params, None)
-    _check_has_quantized_weights(params)
-    for name, weight in named_leaves(params, is_weight):
-        if is_weight(weight):
-            _check_is_finite(weight, name)
-
-    def convert(path: Any, leaf: Any) -> Any:
-        return as_scaled(leaf, join(path)) if is_weight(leaf) else leaf
-
-    # For `nvfp4`, the matrices that vLLM may fuse first get a common global scale.
-    return jax.tree.map_with_path(convert, share_global_scales(params), is_leaf=is_weight)
 
 
 def _pack_leaf(path: Any, leaf: Any) -> Any:
@@ -280,7 +180,7 @@ def _pack_leaf(path: Any, leaf: Any) -> Any:
         return jnp.asarray(leaf)
     if not is_trainable(leaf):
         return as_stored(leaf)  # Plain arrays pass through.
-    _check_is_finite(leaf, join(path))
+    check_is_finite(leaf, join(path))
     return weights.for_inference(leaf.round(), join(path))
 
 
@@ -301,7 +201,7 @@ def _pack_if_named_policy(model: Any, params: Any, clips: Clips | None) -> Pretr
     return packed_layers.pack(module, params or {})
 
 
-def _check_is_finite(weight: Any, name: str) -> None:
+def check_is_finite(weight: Any, name: str) -> None:
     """Raises if any array of the weight `name` has NaN or infinity."""
     if not all(jnp.isfinite(x).all() for x in jax.tree.leaves(weight)):
         raise ValueError(
@@ -316,7 +216,7 @@ def _restore_dtypes(model: Any, params: Any) -> Any:
     return params if qat_record is None else qat_record.restore_dtypes(params)
 
 
-def _check_has_quantized_weights(params: Any) -> None:
+def check_has_quantized_weights(params: Any) -> None:
     """Raises if `params` has neither packed nor `Trainable` weights."""
     if not has_weights(params):
         raise ValueError(
@@ -340,7 +240,7 @@ def _check_is_one_replica(params: Any) -> None:
             )
 
 
-def _collect_trained_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
+def collect_trained_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
     """Like `attach_roundings`, and averages weights whose copies differ between devices."""
     function, params = attach_roundings(model, params, clips)
     _check_is_one_replica(params)

@@ -28,7 +28,7 @@ from rich.console import Console
 from ...files import locks
 from ...guards.texts import visible
 from ...jax_tools.trees import count_bytes, named_leaves
-from .._tracing.candidates import Batch, Candidate, find_candidates
+from .._tracing.candidates import Batch, Candidate
 from .._tracing.lora import list_factors
 from .._tracing.stored import Stored, is_stored
 from ..modules.frameworks import ModuleFunction, as_function, for_inference
@@ -36,6 +36,7 @@ from ..packed.network import PretrainedNetwork, make_report
 from ..policy import Policy, matches_path, quantize_rows
 from . import _budget, _divergence, _format_choice, _journal, _own_format, _passes, _rounding
 from ._blocks import CutFunction
+from ._candidates import find_candidates
 from ._graph import Part
 
 

@@ -9,7 +9,7 @@ import optax
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.gossip import gossip, topology
+from gossamer.core.gossip import delayed_mean, gossip, topology
 
 from .gossip_cases import CHANGING, ORDERS, assert_trees_equal
 
@@ -131,12 +131,12 @@ def delayed_trajectory(form, engine="vmap", dtype=np.float64):
     generator = np.random.default_rng(0)
     start = generator.standard_normal((4, 3)).astype(dtype)
     curvatures = generator.uniform(0.5, 1.5, (4, 3)).astype(dtype)
-    optimizer = gossip.delay_by_one(optax.sgd(0.3), 4, form=form)
+    optimizer = delayed_mean.delay_by_one(optax.sgd(0.3), 4, form=form)
 
     def train(x, curvatures):
         def step(carry, _):
             x, state = carry
-            gradient = curvatures * gossip.gradient_params(state, x)
+            gradient = curvatures * delayed_mean.gradient_params(state, x)
             updates, state = optimizer.update(gradient, state, x)
             x = optax.apply_updates(x, updates)
             return (x, state), x
@@ -170,14 +170,14 @@ def test_delay_by_one_agrees_in_all_engines_up_to_the_order_of_its_sum():
 @pytest.mark.slow
 def test_gradient_params_finds_the_delay_inside_other_transforms():
     params = {"x": jnp.arange(3.0)}
-    delayed = gossip.delay_by_one(optax.adam(0.1), 1, form="B")
+    delayed = delayed_mean.delay_by_one(optax.adam(0.1), 1, form="B")
     nested = optax.chain(optax.clip(1.0), optax.apply_if_finite(delayed, 3))
     run = learners.parallelize(nested.update, 1)
     first = learners.replicate(params, 1)
     updates, state = run(first, learners.replicate(nested.init(params), 1), first)
     second = optax.apply_updates(first, updates)
-    assert_trees_equal(gossip.gradient_params(state, second), first)
-    for undelayed in (optax.adam(0.1), gossip.delay_by_one(optax.sgd(0.1), 1)):
-        assert gossip.gradient_params(undelayed.init(params), params) is params
-    single = gossip.delay_by_one(optax.sgd(0.1), 1, form="B", axis_name=None)
-    assert gossip.gradient_params(single.init(params), params) is params
+    assert_trees_equal(delayed_mean.gradient_params(state, second), first)
+    for undelayed in (optax.adam(0.1), delayed_mean.delay_by_one(optax.sgd(0.1), 1)):
+        assert delayed_mean.gradient_params(undelayed.init(params), params) is params
+    single = delayed_mean.delay_by_one(optax.sgd(0.1), 1, form="B", axis_name=None)
+    assert delayed_mean.gradient_params(single.init(params), params) is params

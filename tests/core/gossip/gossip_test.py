@@ -9,7 +9,7 @@ import optax
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.gossip import gossip, topology
+from gossamer.core.gossip import delayed_mean, gossip, topology
 from gossamer.core.gradient_compression import scalecom
 
 from .gossip_cases import (
@@ -170,7 +170,7 @@ def test_bad_arguments_are_refused():
     with pytest.raises(ValueError, match='`order` must be "awc" or "atc", got \'ring\''):
         gossip.mix(topology.ring(4), order="ring")
     with pytest.raises(ValueError, match='`form` must be "A" or "B", got \'C\''):
-        gossip.delay_by_one(optax.sgd(0.1), 4, form="C")
+        delayed_mean.delay_by_one(optax.sgd(0.1), 4, form="C")
     transform = gossip.mix(topology.ring(8))
     tree = {"x": jnp.zeros((4, 2))}
     state = learners.replicate(transform.init(tree), 4)

@@ -13,6 +13,7 @@ from jax.sharding import PartitionSpec
 from gossamer.core import learners
 from gossamer.core.gossip import (
     bias_correction,
+    delayed_mean,
     gossip,
     hierarchical,
     local_sgd,
@@ -125,7 +126,7 @@ RING = topology.ring(4)
 EXCHANGES = {
     "mean": optax.chain(gossip.all_reduce(), MOMENTUM),
     "gossip": gossip.dpsgd(MOMENTUM, RING),
-    "delay by one": gossip.delay_by_one(MOMENTUM, 4, form="B"),
+    "delay by one": delayed_mean.delay_by_one(MOMENTUM, 4, form="B"),
     "nodes": hierarchical.node_dpsgd(MOMENTUM, topology.ring(2), 2),
     "tracking": bias_correction.gradient_tracking(MOMENTUM, RING),
     "D2": bias_correction.d2(MOMENTUM, topology_algebra.lazy(RING)),

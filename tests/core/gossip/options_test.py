@@ -7,7 +7,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.gossip import bias_correction, gossip, mixing, push_sum, topology
+from gossamer.core.gossip import bias_correction, delayed_mean, gossip, mixing, push_sum, topology
 
 from ...arrays import draw
 from ..replicas.simulation import simulate
@@ -119,7 +119,7 @@ def test_a_single_replica_has_no_delay():
     optimizer = gossamer.delay_by_one(SGD, 1, form="B", axis_name=None)
     weights = jnp.zeros(())
     _, state = optimizer.update(weights, optimizer.init(weights), weights)
-    assert gossip.gradient_params(state, weights + 1) == 1
+    assert delayed_mean.gradient_params(state, weights + 1) == 1
 
 
 def test_d2_accepts_an_eigenvalue_just_above_minus_a_third():

@@ -8,7 +8,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.gossip import gossip
+from gossamer.core.gossip import delayed_mean
 
 from . import programs
 from .programs import make_mesh
@@ -59,7 +59,7 @@ def test_the_gradient_of_form_b_is_taken_at_the_nodes_last_weights():
     optimizer = gossamer.across_nodes(gossamer.delay_by_one(optax.sgd(0.5), 2, form="B"), mesh)
 
     def step(weights, state, rows):
-        gradient = gossip.gradient_params(state, weights) - rows.mean(axis=0)
+        gradient = delayed_mean.gradient_params(state, weights) - rows.mean(axis=0)
         updates, state = optimizer.update(gradient, state, weights)
         return weights + updates, state
 

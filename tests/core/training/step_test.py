@@ -9,7 +9,7 @@ import pytest
 
 import gossamer
 from gossamer.core import learners
-from gossamer.core.gossip import gossip, local_sgd, topology
+from gossamer.core.gossip import delayed_mean, gossip, local_sgd, topology
 from gossamer.core.gradient_compression import sparsification
 from gossamer.core.training import loop
 from gossamer.core.training.step import gradient_in_parts, init_state, staged, train_step
@@ -167,7 +167,7 @@ def test_the_consensus_distance_is_measured_as_often_as_asked(key):
 
 @pytest.mark.slow
 def test_delayed_optimizer_gets_the_gradient_at_the_weights_of_one_step_before(key):
-    optimizer = gossip.delay_by_one(optax.sgd(0.1), 4, form="B")
+    optimizer = delayed_mean.delay_by_one(optax.sgd(0.1), 4, form="B")
     start = np.float32([1.0, 2.0, -1.0])
     batch = np.random.default_rng(0).standard_normal((4, 3)).astype(np.float32)
 

@@ -24,8 +24,8 @@ from .. import (
     layer_slices,
     shards,
 )
+from ..float_weights import FloatWeights
 from ..forwarding import find_forwarded
-from ..layer_slices import FloatWeights
 from ..operands import (
     WeightView,
     is_tracked,

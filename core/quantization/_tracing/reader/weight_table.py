@@ -16,7 +16,7 @@ from .. import (
     sharding,
 )
 from ..editions import CURRENT_EDITION, Edition
-from ..layer_slices import FloatWeights
+from ..float_weights import FloatWeights
 from ..lora import Adapters, list_factors
 from ..operands import (
     Concatenation,

@@ -16,9 +16,9 @@ from gossamer.core.kernels.matmul import few_rows, xla
 from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.quantization import deployed
 from gossamer.core.quantization import quantize as quantize_model
-from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW
 from gossamer.core.quantization.pretrained import _rounding
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 
 from . import few_rows_cases
 

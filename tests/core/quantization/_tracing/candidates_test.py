@@ -7,7 +7,7 @@ import pytest
 
 import gossamer
 from gossamer.core.quantization._tracing import candidates
-from gossamer.core.quantization._tracing.candidates import find_candidates
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 
 from ....arrays import draw
 

@@ -22,10 +22,10 @@ from gossamer.core.quantization import (
     sawb_plus,
 )
 from gossamer.core.quantization._tracing import convolutions
-from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW, all_numbers
 from gossamer.core.quantization.files import packed_file, weight_file
 from gossamer.core.quantization.pretrained import _rounding
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 
 from ....arrays import draw
 

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.quantization import quantize_pretrained
-from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization.pretrained import _grams, _passes
 from gossamer.core.quantization.pretrained._blocks import CutFunction
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 from gossamer.core.quantization.pretrained._graph import Part
 
 from ....arrays import draw

@@ -24,8 +24,8 @@ from gossamer.core.quantization import (
     quantize,
     quantize_pretrained,
 )
-from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization.pretrained import _budget, _grams, _rounding
+from gossamer.core.quantization.pretrained._candidates import find_candidates
 
 from ....arrays import draw_on_device as draw
 

@@ -10,7 +10,7 @@ import pytest
 import gossamer
 from gossamer.core.quantization._tracing import candidates
 from gossamer.core.quantization._tracing.layouts import Layout
-from gossamer.core.quantization.pretrained import _format_rounding, _grams, _rounding
+from gossamer.core.quantization.pretrained import _candidates, _format_rounding, _grams, _rounding
 from gossamer.core.quantization.pretrained._blocks import CutFunction
 from gossamer.core.quantization.pretrained._graph import Part
 
@@ -81,7 +81,7 @@ def test_sections_are_the_diagonal_blocks_of_each_expert_s_gram_matrix():
 
     params, batches = {"w": draw(2, 300, 8)}, [(draw(2, 10, 300, seed=n),) for n in range(2)]
     cut = CutFunction(
-        experts, params, batches, candidates.find_candidates(experts, params, batches[0])
+        experts, params, batches, _candidates.find_candidates(experts, params, batches[0])
     )
     streams = [*map(cut.start, batches)]
     grams = _grams.pass_block(cut, 0, streams, cut.read_block(0), cut.candidates)[Part("w")]
