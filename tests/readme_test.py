@@ -170,6 +170,12 @@ COMMANDS = [
         r"^    (\S.*)", re.sub(r"^```.*?^```", "", README, flags=re.M | re.S), re.M
     )
 ]
+NUMBER_OF_LINES = """
+import pathlib, sys
+modules = [module for name, module in sys.modules.items() if name.split(".")[0] == "gossamer"]
+print(sum(pathlib.Path(module.__file__).read_bytes().count(b"\\n") for module in modules))
+"""
+MOST_IMPORTED_LINES = 27_500  # a little more than today, so that only a new dependency exceeds it
 NUMBER_OF_BYTES = """
 traffic = gossamer.measure_traffic(step, replicas, x[batch], y[batch], mesh=mesh, axis_name="site")
 sent, dense = round(traffic.num_bytes), round(traffic.dense_bytes)
@@ -190,15 +196,18 @@ def test_the_front_page_says_how_to_run_each_program_and_activates_the_environme
 
 
 @pytest.mark.slow
-def test_the_first_program_prints_what_the_front_page_says(tmp_path, monkeypatch):
+def test_the_first_program_prints_what_the_front_page_says_and_imports_little(
+    tmp_path, monkeypatch
+):
     monkeypatch.delenv("JAX_DISABLE_MOST_OPTIMIZATIONS")  # 500 steps are worth compiling well
     name, command, program = SAVED_PROGRAMS[0]
-    (tmp_path / name).write_text(program + NUMBER_OF_BYTES, encoding="utf-8")
-    accuracy, traffic = run_as_typed(command, tmp_path).splitlines()
+    (tmp_path / name).write_text(program + NUMBER_OF_LINES + NUMBER_OF_BYTES, encoding="utf-8")
+    accuracy, imported_lines, traffic = run_as_typed(command, tmp_path).splitlines()
     (promised,) = re.findall(r"```text\ntest accuracy: (\d+)%", README)
     # The choice of sparse coordinates amplifies the rounding differences between processors.
     assert abs(int(re.fullmatch(r"test accuracy: (\d+)%", accuracy)[1]) - int(promised)) <= 2
     assert traffic in README
+    assert int(imported_lines) <= MOST_IMPORTED_LINES
 
 
 @pytest.mark.release
