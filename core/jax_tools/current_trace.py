@@ -2,9 +2,16 @@
 
 from typing import Any
 
+import jax
 import jax.numpy as jnp
 from jax.core import Tracer, eval_context
 from jax.extend.core import take_current_trace
+
+# Whether `quantize` records an eager call. A jitted function that has run before, as most of
+# `jax.numpy` has, bypasses the recording trace unless it gets a weight. Under this context it has
+# never run by itself, so the recording sees it. Creating a context makes every jitted function
+# compile again, so that must not wait for the first eager call.
+IS_RECORDED = jax.make_user_context(False)
 
 
 def is_eager() -> bool:

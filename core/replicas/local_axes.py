@@ -12,6 +12,10 @@ import jax
 
 LOCAL_AXIS = "gossamer.on_one_device"
 _SIMULATED_AXES = contextvars.ContextVar[tuple[str, ...]]("simulated_axes", default=())
+# The mesh on which `separate_devices` pretends that no replicas share a device. Unlike a context
+# variable, it is a part of the keys of JAX's caches. Creating it makes every jitted function
+# compile again, so that happens here, with the first transform.
+SEPARATE_MESH = jax.make_user_context(None)
 
 
 def are_shared() -> bool:

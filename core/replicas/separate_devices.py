@@ -15,9 +15,7 @@ import numpy as np
 from jaxlib import xla_client
 
 from ..wire.notes import SeparateMesh
-
-# Unlike a context variable, this is a part of the keys of JAX's caches of traces.
-_MESH = jax.make_user_context(None)
+from .local_axes import SEPARATE_MESH
 
 
 def make_mesh(noted: SeparateMesh) -> jax.sharding.Mesh:
@@ -30,11 +28,11 @@ def make_mesh(noted: SeparateMesh) -> jax.sharding.Mesh:
 @contextlib.contextmanager
 def pretend(mesh: jax.sharding.Mesh) -> Iterator[None]:
     """Makes the replicas that are traced in this block lie on `mesh`."""
-    with _MESH(mesh), jax.set_mesh(mesh):
+    with SEPARATE_MESH(mesh), jax.set_mesh(mesh):
         yield
 
 
 def find_mesh(axis_names: tuple[str, ...]) -> jax.sharding.Mesh | None:
     """Returns the mesh of an enclosing `pretend`, if it has exactly these axes."""
-    mesh = _MESH.value
+    mesh = SEPARATE_MESH.value
     return mesh if mesh is not None and mesh.axis_names == axis_names else None

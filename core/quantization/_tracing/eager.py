@@ -28,16 +28,13 @@ from jax.core import Trace, Tracer
 from jax.extend.core import Primitive, set_current_trace, take_current_trace
 from jax.extend.core.primitives import closed_call_p
 
-from ...jax_tools.current_trace import only_evaluates
+from ...jax_tools.current_trace import IS_RECORDED, only_evaluates
 from .cpu_rewrites.inlining import FlatProgram
 from .operands import is_tracked
 from .recording import Recording
 
 # In a recording, it stands for a function with a custom derivative, whose body is not seen.
 _OPAQUE = Primitive("opaque")
-# A jitted function that has run before, as most of `jax.numpy` has, bypasses our trace unless it
-# gets a weight. Under a context of our own it has never run by itself, so a recording sees it.
-_IS_RECORDED = jax.make_user_context(False)
 
 
 class Evaluator(Protocol):
@@ -97,7 +94,7 @@ class WeightTrace(Trace):
     def record(self, weights: Sequence[jax.Array]) -> Iterator[Recording]:
         """Records the operations inside the block, as a function of `weights`."""
         self._recording = Recording(weights)
-        with _IS_RECORDED(True):
+        with IS_RECORDED(True):
             yield self._recording
 
     def stage_value(self, val: Any) -> Any:
@@ -106,7 +103,7 @@ class WeightTrace(Trace):
 
     def process_primitive(self, primitive: Any, tracers: Any, params: Any, /) -> Any:
         """Binds a primitive in the parent trace, or evaluates it as a jaxpr if it has a weight."""
-        with set_current_trace(self.parent), _IS_RECORDED(False):
+        with set_current_trace(self.parent), IS_RECORDED(False):
             if not self.evaluator.needs(tracers) and not any(map(self._owns, tracers)):
                 results = primitive.bind(*tracers, **params)
                 result_list = results if primitive.multiple_results else [results]
@@ -140,7 +137,7 @@ class WeightTrace(Trace):
                 staged = getattr(staging_trace, rule)(*arguments, **options)
             return [*staged]
 
-        with set_current_trace(self.parent), _IS_RECORDED(False):
+        with set_current_trace(self.parent), IS_RECORDED(False):
             results = self._evaluate(stage)
         # Some rules return JAX's flattened pytree, whose `update` replaces its leaves.
         return staged.update(results) if hasattr(staged, "update") else results
@@ -157,7 +154,7 @@ class WeightTrace(Trace):
         operands = arguments[-1]
         if any(map(self._owns, operands)):
             raise NeedsTracing
-        with _IS_RECORDED(False):
+        with IS_RECORDED(False):
             results = getattr(self.parent, rule)(*arguments, **options)
         # The parent trace has run the body, so the recording gets one placeholder for the call.
         self._record(_OPAQUE, {}, operands, results)
