@@ -74,6 +74,12 @@ def test_pages_name_what_there_is(page, api):
             assert api.top[name]
 
 
+def test_the_manual_has_at_most_75000_words():
+    """Counts as `wc -w` does. To make room, see "Documentation" in CONTRIBUTING.md."""
+    num_words = sum(len(page.read_text(encoding="utf-8").split()) for page in PAGES)
+    assert num_words <= 75_000
+
+
 def test_every_page_is_in_a_toctree():
     index = ROOT / "docs/index.md"
     parents = index, ROOT / "docs/notebooks.md", ROOT / "docs/papers/index.md"
