@@ -13,8 +13,9 @@ import math
 import re
 from collections.abc import Iterator
 
-from ...core.wire import hlo, notes, volume
+from ...core.wire import hlo, notes
 from .gpus import H100, Gpu
+from .traffic import count_trips
 
 _INSTRUCTION = re.compile(r"\s+(?:ROOT )?%(\S+) = (.*?) ([a-z][a-z-]*)\((.*?)\)(.*)")
 _ARRAY = re.compile(r"(\w+)\[([\d,]*)\]")
@@ -75,7 +76,7 @@ def count_kernels(text: str, gpu: Gpu = H100) -> list[Kernel]:
         for name, instruction in parent.items():
             line = hlo.Instruction(name, "", instruction.kind, instruction.attributes)
             if line.kind == "while" and not notes.is_branch(line.rest):
-                yield from inside(f"%{line.called[0]}", times * volume.count_trips(line))
+                yield from inside(f"%{line.called[0]}", times * count_trips(line))
             elif line.kind in ("while", "conditional"):
                 branches = [in_branch(f"%{branch}", times) for branch in line.called]
                 yield from max(branches, key=lambda kernels: sum(x.seconds for x in kernels))

@@ -106,7 +106,7 @@ def count_instruction(
     if kind == "while":
         body = _count(program, called[0])
         if body.most:
-            yield _scale(body, volume.count_trips(instruction))
+            yield _scale(body, count_trips(instruction))
     elif kind == "conditional":
         branches = [_count(program, name) for name in called]
         likely = _sum([_scale(branch, 1 / len(branches)) for branch in branches])
@@ -132,3 +132,13 @@ def _sum(parts: list[Traffic]) -> Traffic:
         sum(part.most for part in parts),
         tuple(collective for part in parts for collective in part.collectives),
     )
+
+
+def count_trips(loop: hlo.Instruction) -> int:
+    """Returns how often a loop with collectives runs; refuses one of unknown length."""
+    if loop.trip_count is None:
+        raise ValueError(
+            "`compiled` must have loops of known length around collectives, but "
+            f"{loop.name} has none; use jax.lax.scan or a fori_loop of fixed bounds."
+        )
+    return loop.trip_count

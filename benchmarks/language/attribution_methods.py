@@ -8,6 +8,7 @@ import numpy as np
 import optax
 
 from gossamer.benchmarks.analysis import agreement
+from gossamer.benchmarks.analysis.exact_attribution import TappedPredictions, span_influence
 from gossamer.core import attribution
 from gossamer.language.classification import losses
 from gossamer.language.config import EncoderConfig
@@ -108,7 +109,7 @@ def span_scores(problem: Problem, formula: spans.Formula = "loss") -> SpanScores
             clauses += [cut(text, encoded, span) for span in text_spans]
             owners += [number] * len(text_spans)
     train, test = (spans.Hidden(*map(np.concatenate, zip(*part, strict=True))) for part in hidden)
-    scores = spans.span_influence(problem.model, variants(problem), train, test, formula=formula)
+    scores = span_influence(problem.model, variants(problem), train, test, formula=formula)
     return SpanScores(scores, np.array(owners), queries, clauses)
 
 
@@ -145,7 +146,7 @@ SOLVERS = {
     "IF, LiSSA": lambda model: attribution.LiSSA(steps=200),
     "IF, Arnoldi": lambda model: attribution.Arnoldi(rank=24, steps=32),
     "IF, EK-FAC": lambda model: attribution.EKFAC(
-        losses.TappedPredictions(model), sampled=True, relative_damping=0.1
+        TappedPredictions(model), sampled=True, relative_damping=0.1
     ),
 }
 METHODS = {  # scores [Q, N]

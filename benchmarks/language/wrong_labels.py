@@ -26,13 +26,13 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import cross_val_predict
 
 from gossamer.benchmarks._harness import peers, plain_errors
+from gossamer.benchmarks.analysis.label_checks import judge_labels
 from gossamer.cli.suspects import main as main_of_suspects
 from gossamer.core.attribution import Blocks, faithfulness, sketch_gradients
 from gossamer.core.files import whole_file
 from gossamer.language.classification import classifier, training
 from gossamer.language.classification.losses import Nll
 from gossamer.language.config import LanguageRun
-from gossamer.language.explanation import suspects
 from gossamer.language.hub import minilm
 from gossamer.language.texts import data
 from gossamer.language.texts.tokens import TEXTS
@@ -108,8 +108,8 @@ def main():
         return -probabilities[np.arange(len(wrong)), examples["label"]]
 
     methods = {
-        "suspects": lambda: suspects.judge_labels(corpus.train, encoder=encoder).scores,
-        "suspects, words only": lambda: suspects.judge_labels(corpus.train, encoder=None).scores,
+        "suspects": lambda: judge_labels(corpus.train, encoder=encoder).scores,
+        "suspects, words only": lambda: judge_labels(corpus.train, encoder=None).scores,
         "loss": by_loss,
         "self-influence": lambda: np.asarray(model.gradient_norms),
         "gradient cosine": lambda: by_cosine(model, examples),

@@ -13,7 +13,7 @@ import numpy as np
 
 from gossamer.physics.excitons import Basis, photocurrent, solve_exciton, solve_magnetoexciton
 from gossamer.physics.excitons import absorption as absorb
-from gossamer.physics.excitons.keldysh import struve_difference
+from gossamer.physics.excitons.keldysh import screened_inverse
 from gossamer.physics.excitons.magnetic.levels import diamagnetic_coefficient
 from gossamer.physics.excitons.materials import MATERIALS, Material, find, stack
 from gossamer.physics.excitons.spectra import dissociation_share, free_step
@@ -130,7 +130,8 @@ def print_hydrogen() -> None:
     spectrum = solve_exciton(bare, forces * atomic, states=("1s",), basis=basis)
     for force, energy in zip(forces, spectrum.energies[:, 0] / HARTREE, strict=True):
         print_row(f"{force:g}", f"{float(energy.real):.9f}", f"{-2 * float(energy.imag):.6e}")
-    print("\nH0 - Y0:", *(f"{float(struve_difference(z)):.14f}" for z in (0.01, 0.3, 2.0, 20.0)))
+    struve_differences = (2.0 / np.pi * screened_inverse(z, 1.0) for z in (0.01, 0.3, 2.0, 20.0))
+    print("\nH0 - Y0:", *(f"{float(difference):.14f}" for difference in struve_differences))
 
 
 def print_convergence() -> None:

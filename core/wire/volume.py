@@ -130,16 +130,6 @@ def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
     return starts_collective
 
 
-def count_trips(loop: hlo.Instruction) -> int:
-    """Returns how often a loop with collectives runs; refuses one of unknown length."""
-    if loop.trip_count is None:
-        raise ValueError(
-            "`compiled` must have loops of known length around collectives, but "
-            f"{loop.name} has none; use jax.lax.scan or a fori_loop of fixed bounds."
-        )
-    return loop.trip_count
-
-
 def measure(collective: hlo.Instruction, shapes: dict[str, str], node_of: np.ndarray) -> Message:
     """Computes the inter-node bytes of one collective; `shapes` maps operand names to shapes."""
     kind = collective.kind.removesuffix("-start")

@@ -6,7 +6,6 @@ An example is a dict of arrays without a batch axis: "ids" [T] int, "label" [] i
 programs.
 
     Nll         L(z) = -log p(y | x)
-    Removal     L(z) - L(z \ s): the contribution of a training span to the loss
     Importance  -(logit_y(x) - logit_y(x \ s)): the negative importance of a span, which training
                 lowers where it makes the span matter more
     Margin      -(logit_y(x) - mean of the other logits), which training lowers where it makes the
@@ -52,18 +51,6 @@ class Nll:
 
 
 @dataclass(frozen=True)
-class Removal:
-    """The loss of an example less that of the example without a span."""
-
-    model: Classifier
-
-    def __call__(self, params: Any, example: Example) -> jax.Array:
-        """The loss of the example's text minus that of its masked copy, []."""
-        losses = nll_rows(_both(self.model, params, example), example)
-        return losses[0] - losses[1]
-
-
-@dataclass(frozen=True)
 class Importance:
     """The negative importance of a span for the label."""
 
@@ -91,43 +78,9 @@ class Margin:
         return (jnp.sum(logits) - label) / (logits.size - 1) - label
 
 
-@dataclass(frozen=True)
-class TappedNll:
-    """`Nll` with the inputs of dense layers, for `gossamer.core.attribution.EKFAC`."""
-
-    model: Classifier
-
-    def __call__(self, params: Any, taps: dict, example: Example) -> tuple[jax.Array, dict]:
-        """The loss [] with `taps` added to the dense layers' outputs, and their inputs by path."""
-        logits, inputs = tapped_logits(self.model, params, taps, example)
-        return nll(logits, example), inputs
-
-
-@dataclass(frozen=True)
-class TappedPredictions:
-    """`TappedNll` of every class, weighted by the square root of its probability; [classes].
-
-    The sum of their gradients' second moments is the Fisher matrix of the model's predictions; it
-    does not vanish, as that of `TappedNll` does, on memorized texts.
-    """
-
-    model: Classifier
-
-    def __call__(self, params: Any, taps: dict, example: Example) -> tuple[jax.Array, dict]:
-        """The weighted losses [classes] with `taps` added, and the dense layers' inputs by path."""
-        logits, inputs = tapped_logits(self.model, params, taps, example)
-        scores = jax.nn.log_softmax(logits)
-        return -jax.lax.stop_gradient(jnp.exp(scores / 2)) * scores, inputs
-
-
 def nll(logits: jax.Array, example: Example) -> jax.Array:
     """-log p(label) from logits [classes]; [] float."""
     return -jax.nn.log_softmax(logits)[example["label"]]
-
-
-def nll_rows(logits: jax.Array, example: Example) -> jax.Array:
-    """-log p(label) of one example's label under each row of logits [rows, classes]; [rows]."""
-    return -jax.nn.log_softmax(logits)[:, example["label"]]
 
 
 def tapped_logits(

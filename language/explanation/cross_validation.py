@@ -76,8 +76,15 @@ def predict(
 ) -> np.ndarray:
     """Predicts out-of-fold probabilities [N, classes].
 
-    `targets` are the class of each text [N], or which labels it has [N, classes]; these are then
-    predicted one by one. `suspects.judge_labels` describes the other arguments.
+    Args:
+        texts: the training texts.
+        words: their `word_features`.
+        targets: the class of each text [N], or which labels it has [N, classes]; these are then
+            predicted one by one.
+        encoder: a sentence encoder, see `minilm.load_minilm`; None judges by words alone.
+        folds: of the cross-validation, from 2 to the number of texts.
+        seed: of the assignment of texts to folds.
+        report: called with the numbers of fitted and of all models.
     """
     if not 2 <= folds <= len(texts):
         raise ValueError(f"`folds` must be from 2 to {len(texts)} training texts, got {folds}.")

@@ -7,7 +7,7 @@ With the gradient g(x) of the loss of a text x, and that text with the span s ma
 
 for a query's span s', a training span s and M variants theta_m of the final weights. Our default
 takes cosines instead of inner products. The gradients are those of the dense layers, and are
-sketched by random projections. `spans.span_influence` is the exact form for packed classifiers.
+sketched by random projections.
 
 References:
     W. Zhang et al., "On Sample Based Explanation Methods for NLP: Efficiency, Faithfulness, and

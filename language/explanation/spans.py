@@ -29,8 +29,8 @@ from typing import Any, Literal, NamedTuple
 import jax
 import numpy as np
 
-from ...core.attribution import Blocks, tracin_f
-from ..classification.losses import Importance, Removal
+from ...core.attribution import Blocks
+from ..classification.losses import Importance
 from ..networks import Classifier
 from ..texts.tokens import TEXTS, Encoded, fold
 
@@ -56,7 +56,7 @@ class Span(NamedTuple):
 
 
 class Hidden(NamedTuple):
-    """S texts, each with and without a span: examples of `losses.Removal` and `Importance`."""
+    """S texts, each with and without a span: examples of `losses.Importance`."""
 
     ids: np.ndarray  # [S, T] the whole texts
     masked: np.ndarray  # [S, T] the same texts with [MASK] in the place of the span
@@ -174,41 +174,6 @@ def quantities_of(formula: Formula) -> tuple[str, str]:
             f'`formula` must be "loss" (TracIn++), "mixed" or "logit", got {formula!r}.'
         )
     return FORMULAS[formula]
-
-
-def span_influence(
-    model: Classifier,
-    variants: Sequence[Any],
-    train: Hidden,
-    test: Hidden,
-    *,
-    block_size: int = 64,
-    formula: Formula = "mixed",
-) -> np.ndarray:
-    """Scores training spans for test spans; with ``formula="loss"``, this is TracIn++.
-
-    Args:
-        model: the classifier.
-        variants: parameters near the final ones, see `core.attribution.stepped_variants`.
-        train: [S] training texts, each with a span hidden, labels of the training set.
-        test: [Q] test texts, each with a span hidden, the label that is explained.
-        block_size: pairs in a batch.
-        formula: the difference that masking makes. "loss" follows the authors' code and is
-            recommended; "mixed" uses the logit for test spans, and "logit" for all spans.
-
-    Returns:
-        [Q, S] scores; a positive one supports.
-    """
-    differences = {"loss": Removal(model), "logit": Importance(model)}
-    test_quantity, train_quantity = quantities_of(formula)
-    return tracin_f(
-        differences[train_quantity],
-        variants,
-        train.examples(),
-        test.examples(),
-        query_loss=differences[test_quantity],
-        blocks=Blocks(block_size, padding=TEXTS),
-    )
 
 
 @functools.partial(jax.jit, static_argnums=0)

@@ -12,7 +12,7 @@ References:
 """
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -21,10 +21,8 @@ from ...core.attribution import Blocks
 from ...core.attribution.directional import directional_scores, example_gradients
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Nll
-from ..hub.minilm import SentenceEncoder
 from ..texts.data import Text, as_arrays
 from ..texts.tokens import TEXTS
-from . import cross_validation
 from .cross_validation import word_features as word_features
 from .evidence import raise_norms
 
@@ -107,37 +105,6 @@ def count_agreement(predicted: np.ndarray, labels: np.ndarray, commonest: Any) -
         rare_predictions=int(is_rare.sum()),
         rare_hits=int(np.sum(is_hit & is_rare)),
     )
-
-
-def judge_labels(
-    train: Sequence[Text],
-    *,
-    encoder: SentenceEncoder | None,
-    folds: int = 5,
-    seed: int = 0,
-    report: Callable[[int, int], None] | None = None,
-) -> Suspicions:
-    """Compares the label of each text with its out-of-fold prediction.
-
-    Args:
-        train: texts with their labels.
-        encoder: a sentence encoder, see `minilm.load_minilm`; None judges by words alone.
-        folds: of the cross-validation, from 2 to the number of texts.
-        seed: of the assignment of texts to folds.
-        report: called with the numbers of fitted and of all models.
-
-    Example:
-        >>> from gossamer.language import load_corpus
-        >>> from gossamer.language.explanation.suspects import judge_labels
-        >>> corpus = load_corpus("phrases")
-        >>> suspicions = judge_labels(corpus.train, encoder=None)
-        >>> [corpus.train[row].text for row in suspicions.first(20)]
-    """
-    labels = np.array([text.label for text in train])
-    probabilities = cross_validation.predict(
-        train, word_features(train), labels, encoder=encoder, folds=folds, seed=seed, report=report
-    )
-    return compare(probabilities, labels)
 
 
 def compare(probabilities: np.ndarray, labels: np.ndarray) -> Suspicions:

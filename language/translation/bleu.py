@@ -10,18 +10,11 @@ References:
     M. Post, "A Call for Clarity in Reporting BLEU Scores", 2018, arXiv:1804.08771.
 """
 
-import re
 from collections.abc import Sequence
 
 from ...core.guards import extras
 
 ORDER = 4
-SPLITS = (
-    (re.compile(r"([{-~\[-` -&(-+:-@/])"), r" \1 "),  # punctuation but . , - '
-    (re.compile(r"([^0-9])([.,])"), r"\1 \2 "),
-    (re.compile(r"([.,])([^0-9])"), r" \1 \2"),
-    (re.compile(r"([0-9])(-)"), r"\1 \2 "),
-)
 
 
 def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
@@ -42,11 +35,3 @@ def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
 
     # `force` keeps it from warning of texts that look tokenized.
     return BLEU(max_ngram_order=ORDER, force=True).corpus_score(translations, [references]).score
-
-
-def tokenize(text: str) -> list[str]:
-    """Words and punctuation of a text, as mteval-v13a splits them."""
-    with extras.needed("language"):
-        from sacrebleu.tokenizers.tokenizer_13a import Tokenizer13a
-
-    return Tokenizer13a()(text).split()

@@ -51,11 +51,6 @@ def keldysh_potential(r: ArrayLike, material: Material) -> jax.Array:
     return -COULOMB / dielectric * screened_inverse(r, range_)
 
 
-def struve_difference(z: ArrayLike) -> jax.Array:
-    """H0(z) - Y0(z) for Re z > 0, of any shape, to 13 digits in float64."""
-    return 2.0 / np.pi * screened_inverse(z, 1.0)
-
-
 def screened_inverse(r: ArrayLike, length: ArrayLike) -> jax.Array:
     """int_0^inf exp(-r t) / sqrt(1 + (length t)^2) dt, which is 1/r at length 0.
 

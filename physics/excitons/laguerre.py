@@ -64,17 +64,6 @@ def tabulate(radial: int, angular: int) -> Tables:
     )
 
 
-def radial_functions(x: jax.Array, radial: int, m: int) -> jax.Array:
-    """c_nm x^m exp(-x/2) L_n^(2m+1)(x) for n < `radial`, by their three-term recurrence.
-
-    x is decay times distance, real or complex, of any shape.
-
-    Returns:
-        ``[N, *x.shape]``.
-    """
-    return _recur(x, m, *_recurrence(radial, m))
-
-
 def superpose(coefficients: jax.Array, x: jax.Array, angle: jax.Array) -> tuple[jax.Array, ...]:
     """The sum of all functions with coefficients ``[M, N]``, at points of any shape.
 

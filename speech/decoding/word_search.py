@@ -235,14 +235,6 @@ def _time_words(search: WordSearch, decoded: Decoded, scores: np.ndarray) -> lis
     ]
 
 
-def transcribe_nbest(
-    search: WordSearch, waveforms: Sequence[np.ndarray], nbest: int
-) -> list[list[Transcript]]:
-    """The `nbest` likeliest texts of each recording, best first; see `transcribe`."""
-    of_recordings = _score_in_parts(search, waveforms)
-    return [[*map(_transcript, _find_nbest(search, scores, nbest))] for scores in of_recordings]
-
-
 def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Decoded]:
     """The likeliest paths with distinct texts, of log likelihoods ``[frames, pdfs]``."""
     if not len(scores):

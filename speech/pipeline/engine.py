@@ -152,10 +152,3 @@ class Engine:
     def for_many_recordings(self) -> "Engine":
         """Returns the engine that is to decode a test set, perhaps on an accelerator."""
         return self.open_batched() or self
-
-
-def one_by_one(
-    transcribe: Callable[[np.ndarray, int], Result],
-) -> Callable[[Sequence[Piece], int], list[Result]]:
-    """Makes `Engine.transcribe` from a function of one waveform and the length of n-best lists."""
-    return lambda pieces, nbest: [transcribe(piece.waveform, nbest) for piece in pieces]

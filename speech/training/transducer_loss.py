@@ -168,42 +168,6 @@ def joint_transducer_loss(
     return check_labels(losses, encoded_paddings, labels, label_paddings, vocabulary_size)
 
 
-def joint_arc_log_probs(
-    joiner: Joiner,
-    encoded: jax.Array,
-    predicted: jax.Array,
-    labels: jax.Array,
-    blank_id: int = 0,
-    *,
-    frames_per_tile: int | None = None,
-) -> Arcs:
-    """`arc_log_probs` of a joiner's logits, of which only a few frames exist at a time.
-
-    Args:
-        joiner: see `joint_transducer_loss`.
-        encoded: ``[batch, T, E]``.
-        predicted: ``[batch, U + 1, P]``.
-        labels: ``[batch, U]`` integers.
-        blank_id: index of the blank; -1 is the last symbol of the vocabulary.
-        frames_per_tile: frames whose logits exist together; the default takes as many as keep a
-            tile within 2048 nodes and 2**19 logits, at least one, which suits the caches of a CPU;
-            on an accelerator within 64 times as many.
-
-    Returns:
-        Log-probabilities of the arcs, each ``[batch, T, U + 1]``.
-
-    Raises:
-        ValueError: if `blank_id` or `frames_per_tile` is out of range.
-    """
-    read = functools.partial(arc_log_probs, labels=labels, blank_id=blank_id)
-    # One call on the first frame, outside the loop over tiles, lets Flax modules create their
-    # parameters, and shows the number of logits.
-    joiner, num_logits = prepare_joiner(joiner, encoded[:, :1, None], predicted[:, None])
-    return read_tiles(
-        read, joiner, encoded, predicted, num_logits=num_logits, frames_per_tile=frames_per_tile
-    )
-
-
 def check_labels(
     losses: jax.Array,
     frame_paddings: jax.Array,

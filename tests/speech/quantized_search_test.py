@@ -15,7 +15,7 @@ from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.networks.calibration import draw_variables
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.networks.transducer import Transducer
 
 from . import batched_search
@@ -23,7 +23,7 @@ from . import batched_search
 VOCABULARY = 11
 LABELS = jax.ShapeDtypeStruct((1, 2), jnp.int32)
 SOUND = jax.ShapeDtypeStruct((2, 4000), jnp.float32)
-POLICY = named_policy("int4_paper")
+POLICY = LSTM_POLICIES["int4_paper"]
 TRANSDUCER = TransducerConfig(
     encoder_layers=1,
     encoder_size=6,

@@ -88,8 +88,3 @@ def tempering(sampler: Sampler) -> Sampler:
         return TemperedState(replicas, order, state.turn + 1), info
 
     return Sampler(init, step, sampler.model)
-
-
-def in_order(state: TemperedState) -> State:
-    """The replicas from the coldest to the hottest."""
-    return jax.tree.map(lambda leaf: leaf[state.order], state.replicas)

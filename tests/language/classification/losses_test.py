@@ -6,6 +6,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.benchmarks.analysis.exact_attribution import Removal, TappedPredictions
 from gossamer.core.attribution import EKFAC, Fisher, GaussNewton
 from gossamer.core.attribution.directional import example_gradients
 from gossamer.core.attribution.influence import inverse_products
@@ -14,10 +15,8 @@ from gossamer.language.classification.losses import (
     Margin,
     Nll,
     Predict,
-    Removal,
-    TappedNll,
-    TappedPredictions,
     nll,
+    tapped_logits,
 )
 from gossamer.language.config import EncoderConfig
 from gossamer.language.networks import Classifier
@@ -28,6 +27,11 @@ EXAMPLE = {
     "masked": jnp.array([2, 4, 6, 3]),
     "label": jnp.array(1),
 }
+
+
+def tapped_nll(params, taps, example):
+    logits, inputs = tapped_logits(MODEL, params, taps, example)
+    return nll(logits, example), inputs
 
 
 @pytest.fixture
@@ -58,7 +62,7 @@ def test_the_margin_is_over_the_mean_of_the_other_classes(params):
 
 @pytest.mark.release
 def test_taps_see_every_dense_layer(params):
-    loss, inputs = jax.jit(TappedNll(MODEL))(params, {}, EXAMPLE)
+    loss, inputs = jax.jit(tapped_nll)(params, {}, EXAMPLE)
     np.testing.assert_allclose(loss, jax.jit(Nll(MODEL))(params, EXAMPLE), rtol=1e-6)
     layers = {f"encoder/layer_0/{name}" for name in ("query", "key", "value", "output")}
     layers |= {"encoder/layer_0/expand", "encoder/layer_0/contract", "head"}
@@ -70,7 +74,7 @@ def test_taps_see_every_dense_layer(params):
 def test_taps_add_to_outputs(params):
     taps = {"head": jnp.array([[0.0, 5.0, 0.0]])}
     logits = jax.jit(Predict(MODEL))(params, EXAMPLE) + taps["head"][0]
-    loss, _ = jax.jit(TappedNll(MODEL))(params, taps, EXAMPLE)
+    loss, _ = jax.jit(tapped_nll)(params, taps, EXAMPLE)
     np.testing.assert_allclose(loss, -jax.nn.log_softmax(logits)[1], rtol=1e-5)
 
 
@@ -102,11 +106,11 @@ def test_ekfac_inverts_all_parameters(params):
     train["ids"] = train["ids"].at[1, 1].set(7)
     vectors = example_gradients(Nll(MODEL), params, train)
     found = inverse_products(
-        Fisher(Nll(MODEL)), params, train, vectors, method=EKFAC(TappedNll(MODEL)), damping=0.1
+        Fisher(Nll(MODEL)), params, train, vectors, method=EKFAC(tapped_nll), damping=0.1
     )
     # With the damping far above the spectrum, the inverse is 1 / damping.
     large = inverse_products(
-        Fisher(Nll(MODEL)), params, train, vectors, method=EKFAC(TappedNll(MODEL)), damping=1e6
+        Fisher(Nll(MODEL)), params, train, vectors, method=EKFAC(tapped_nll), damping=1e6
     )
     for (path, x), y in zip(
         jax.tree.leaves_with_path(vectors), jax.tree.leaves(large.vectors), strict=True

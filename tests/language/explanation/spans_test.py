@@ -5,6 +5,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.benchmarks.analysis.exact_attribution import span_influence
 from gossamer.language.explanation import spans
 from gossamer.language.explanation.spans import Span
 from gossamer.language.texts.tokens import SPECIAL, Tokenizer
@@ -82,7 +83,7 @@ def test_scores_are_those_of_the_definition(phrases):
     trained = phrases["model"]
     train = hidden_rows(trained, phrases["corpus"].train[:6])
     test = hidden_rows(trained, phrases["corpus"].test[:2])
-    found = spans.span_influence(trained.model, trained.variants, train, test)
+    found = span_influence(trained.model, trained.variants, train, test)
 
     def logits(params, ids):
         return trained.model.apply({"params": params}, ids)
@@ -131,7 +132,7 @@ def test_tracin_plus_plus_has_loss_differences_on_both_sides():
         return np.outer(np.bincount(ids, minlength=6), odds / odds.sum() - [0, 0, 1]).ravel()
 
     differences = np.array([gradient(texts.ids[0]) - gradient(ids) for ids in texts.masked])
-    found = spans.span_influence(BagOfWords(), [table], texts, texts, formula="loss")
+    found = span_influence(BagOfWords(), [table], texts, texts, formula="loss")
     np.testing.assert_allclose(found, differences @ differences.T, rtol=1e-6, atol=1e-6)
     with pytest.raises(ValueError, match='`formula` must be "loss"'):
-        spans.span_influence(BagOfWords(), [table], texts, texts, formula="TracIn++")
+        span_influence(BagOfWords(), [table], texts, texts, formula="TracIn++")

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from gossamer.benchmarks.analysis.label_checks import judge_labels
 from gossamer.core.attribution import faithfulness
 from gossamer.language.explanation import cross_validation, suspects
 from gossamer.language.hub import minilm
@@ -20,7 +21,7 @@ def planted(phrases):
     ]
     corpus = corpus._replace(train=train)
     reports = []
-    found = suspects.judge_labels(
+    found = judge_labels(
         train, encoder=None, folds=3, report=lambda *numbers: reports.append(numbers)
     )
     assert reports == [(1, 3), (2, 3), (3, 3)]
@@ -54,7 +55,7 @@ def test_sentences_are_judged_by_their_embeddings_too(planted, monkeypatch):
         cross_validation, "embed", lambda _, texts: np.eye(2)[[right[text] for text in texts]]
     )
     encoder = minilm.SentenceEncoder(None, None, None)
-    both = suspects.judge_labels(corpus.train, encoder=encoder, folds=3)
+    both = judge_labels(corpus.train, encoder=encoder, folds=3)
     assert wrong[both.first(80)].all()
 
 
@@ -66,7 +67,7 @@ def test_equal_texts_do_not_judge_each_other():
         for label, word in enumerate("ab")
     ]
     texts[4] = texts[4]._replace(label=1)
-    found = suspects.judge_labels([*texts, *texts], encoder=None, folds=3)
+    found = judge_labels([*texts, *texts], encoder=None, folds=3)
     assert sorted(found.first(2)) == [4, 22]
 
 
@@ -74,9 +75,9 @@ def test_equal_texts_do_not_judge_each_other():
 def test_what_cannot_be_judged_is_refused(phrases):
     train = phrases["corpus"].train
     with pytest.raises(ValueError, match="`folds` must be from 2 to 960 training texts, got 1"):
-        suspects.judge_labels(train, encoder=None, folds=1)
+        judge_labels(train, encoder=None, folds=1)
     with pytest.raises(ValueError, match="texts of two classes"):
-        suspects.judge_labels([train[0]] * 9, encoder=None)
+        judge_labels([train[0]] * 9, encoder=None)
 
 
 @pytest.mark.slow

@@ -4,7 +4,8 @@ import numpy as np
 import pytest
 from scipy.sparse import csgraph
 
-from gossamer.language.explanation import cross_validation, suspects, twins
+from gossamer.benchmarks.analysis.label_checks import judge_labels
+from gossamer.language.explanation import cross_validation, twins
 from gossamer.language.texts.data import Text
 
 pytestmark = pytest.mark.slow
@@ -55,7 +56,7 @@ def test_unrelated_texts_are_drawn_one_by_one_although_they_share_a_topic():
 def test_twins_with_opposite_labels_do_not_accuse_each_other():
     """One word tells the class; the others only mislead a model that has seen the twin."""
     sentences = [f"{x} {word}" for x in draw_sentences(20, 30) for word in ("good", "bad")]
-    found = suspects.judge_labels(label(sentences, [0, 1] * 20), encoder=None)
+    found = judge_labels(label(sentences, [0, 1] * 20), encoder=None)
     assert (found.scores < 0).all()
 
 
@@ -66,4 +67,4 @@ def test_the_texts_of_a_template_still_vouch_for_their_class():
     texts = label(draw_sentences(100, 12) + notices, [0] * 100 + [1] * 20)
     tf_idf = cross_validation.word_features(texts).tf_idf
     assert len(set(twins.group([x.text for x in texts], tf_idf, np.arange(120))[100:])) == 1
-    assert (suspects.judge_labels(texts, encoder=None).scores < 0).all()
+    assert (judge_labels(texts, encoder=None).scores < 0).all()

@@ -7,13 +7,14 @@ import numpy as np
 import pytest
 from tokenizers import BertWordPieceTokenizer
 
+from gossamer.benchmarks.analysis.exact_attribution import Removal
 from gossamer.core.attribution import Blocks
 from gossamer.core.attribution.directional import (
     directional_scores,
     example_gradients,
     gradient_norms,
 )
-from gossamer.language.classification.losses import Importance, Nll, Removal
+from gossamer.language.classification.losses import Importance, Nll
 from gossamer.language.config import EncoderConfig
 from gossamer.language.networks import Classifier
 from gossamer.language.texts.tokens import (

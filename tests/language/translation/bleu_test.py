@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from gossamer.language.translation.bleu import bleu, tokenize
+from gossamer.language.translation.bleu import bleu
 
 
 def test_equal_texts_have_a_hundred():
@@ -37,13 +37,6 @@ def test_nothing_in_common_is_zero():
     assert bleu(["a b c d"], ["e f g h"]) == 0
     assert bleu(["a b c d"], ["a b"]) == 0
     assert bleu(["a b c d"], [""]) == 0
-
-
-def test_tokens_are_those_of_mteval():
-    assert tokenize('He paid $1,000.5 (or so), &quot;a lot&quot;.') == [
-        "He", "paid", "$", "1,000.5", "(", "or", "so", ")", ",", '"', "a", "lot", '"', ".",
-    ]  # fmt: skip
-    assert tokenize("twenty-one 3-4") == ["twenty-one", "3", "-", "4"]
 
 
 def test_bad_input_is_refused():

@@ -6,13 +6,18 @@ import numpy as np
 import pytest
 import scipy.special
 
-from gossamer.physics.excitons.keldysh import keldysh_potential, screened_inverse, struve_difference
+from gossamer.physics.excitons.keldysh import keldysh_potential, screened_inverse
 from gossamer.physics.excitons.materials import Material, find
 from gossamer.physics.units import BOHR, COULOMB
 
 pytestmark = pytest.mark.usefixtures("float64")
 
 TUNGSTEN = find("WSe2/hBN")
+
+
+def struve_difference(z):
+    """H0(z) - Y0(z) for Re z > 0."""
+    return 2.0 / np.pi * screened_inverse(z, 1.0)
 
 
 @pytest.mark.release

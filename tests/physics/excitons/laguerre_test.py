@@ -12,6 +12,11 @@ pytestmark = pytest.mark.usefixtures("float64")
 RADIAL, ANGULAR = 6, 4
 
 
+def radial_functions(x, radial, m):
+    """c_nm x^m exp(-x/2) L_n^(2m+1)(x) for n < `radial`, ``[N, *x.shape]``."""
+    return laguerre._recur(x, m, *laguerre._recurrence(radial, m))
+
+
 def quadrature(power, values):
     """int f(x) x^power exp(-x) dx for polynomials, by Gauss and Laguerre."""
     nodes, weights = scipy.special.roots_genlaguerre(20, power)
@@ -22,7 +27,7 @@ def quadrature(power, values):
 @pytest.mark.parametrize("m", range(ANGULAR))
 def test_functions_are_orthonormal(m):
     nodes, weights = quadrature(2 * m + 1, lambda x: x)
-    functions = np.asarray(laguerre.radial_functions(jnp.asarray(nodes), RADIAL, m))
+    functions = np.asarray(radial_functions(jnp.asarray(nodes), RADIAL, m))
     functions = functions * np.exp(nodes / 2) / nodes**m
     np.testing.assert_allclose((functions * weights) @ functions.T, np.eye(RADIAL), atol=1e-11)
 
@@ -34,7 +39,7 @@ def test_functions_against_scipy(m):
     n = RADIAL - 1
     norm = np.exp(0.5 * (scipy.special.gammaln(n + 1) - scipy.special.gammaln(n + 2 * m + 2)))
     expected = norm * x**m * np.exp(-x / 2) * scipy.special.eval_genlaguerre(n, 2 * m + 1, x)
-    found = laguerre.radial_functions(jnp.asarray(x), RADIAL, m)[n]
+    found = radial_functions(jnp.asarray(x), RADIAL, m)[n]
     np.testing.assert_allclose(found, expected, atol=1e-12)
 
 
@@ -44,7 +49,7 @@ def test_kinetic_energy_against_derivatives(m):
     tables = laguerre.tabulate(RADIAL, ANGULAR)
     x, weights = scipy.special.roots_laguerre(40)
     values, above, below = (
-        np.asarray(laguerre.radial_functions(jnp.asarray(x + change), RADIAL, m))
+        np.asarray(radial_functions(jnp.asarray(x + change), RADIAL, m))
         for change in (0.0, 1e-4, -1e-4)
     )
     slopes = (above - below) / 2e-4
@@ -58,9 +63,7 @@ def test_position_between_channels():
     tables = laguerre.tabulate(RADIAL, ANGULAR)
     x = np.linspace(0.0, 120.0, 240_001)
     for m in range(ANGULAR - 1):
-        lower, upper = (
-            np.asarray(laguerre.radial_functions(jnp.asarray(x), RADIAL, k)) for k in (m, m + 1)
-        )
+        lower, upper = (np.asarray(radial_functions(jnp.asarray(x), RADIAL, k)) for k in (m, m + 1))
         angular = np.sqrt(0.5) if m == 0 else 0.5
         expected = angular * (lower * x * x) @ upper.T * (x[1] - x[0])
         np.testing.assert_allclose(tables.position[m], expected, atol=1e-8)
@@ -73,7 +76,7 @@ def test_exponentials_against_quadrature(m):
     for place in (20, 62, 80):
         s = laguerre.NODES[place]
         nodes, weights = quadrature(2 * m + 1, lambda x: x)
-        functions = np.array(laguerre.radial_functions(jnp.asarray(nodes / (1 + s)), RADIAL, m))
+        functions = np.array(radial_functions(jnp.asarray(nodes / (1 + s)), RADIAL, m))
         functions *= np.exp(nodes / 2 / (1 + s)) / (nodes / (1 + s)) ** m
         # x -> x / (1 + s) makes exp(-s x) a part of the weight.
         expected = (functions * weights) @ functions.T / (1 + s) ** (2 * m + 2)
@@ -83,7 +86,7 @@ def test_exponentials_against_quadrature(m):
 @pytest.mark.slow
 def test_values_at_the_origin():
     tables = laguerre.tabulate(RADIAL, ANGULAR)
-    at_zero = laguerre.radial_functions(jnp.zeros(()), RADIAL, 0) / np.sqrt(2 * np.pi)
+    at_zero = radial_functions(jnp.zeros(()), RADIAL, 0) / np.sqrt(2 * np.pi)
     np.testing.assert_allclose(tables.origin, at_zero, rtol=1e-14)
 
 

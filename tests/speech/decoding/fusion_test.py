@@ -12,7 +12,7 @@ from gossamer.speech.decoding.beam import beam_search
 from gossamer.speech.decoding.fusion import FusedModels, density_ratio, shallow_fusion, tune
 from gossamer.speech.networks.calibration import draw_variables
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 
 VOCABULARY = 3
 EXTERNAL = np.array([[0.1, 0.6, 0.3], [0.2, 0.2, 0.6], [0.2, 0.5, 0.3]], np.float32)
@@ -126,7 +126,7 @@ def test_the_blank_gets_nothing():
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_an_lstm_model_scores_as_it_does_on_whole_sequences(name):
     config = LanguageModelConfig(layers=2, size=5, embedding_size=4)
-    model = LanguageModel(config, VOCABULARY, named_policy(name))
+    model = LanguageModel(config, VOCABULARY, LSTM_POLICIES.get(name))
     shape = jax.ShapeDtypeStruct((1, 2), jnp.int32)
     variables = draw_variables(model, jax.random.key(0), shape)
     variables["params"] = jax.tree.map(lambda leaf: 3 * leaf, variables["params"])

@@ -61,7 +61,8 @@ def test_silence_is_no_word_however_large_its_prior(search, heard):
     assert graph_decoding.decode(search.graph, unsure, acoustic_scale=1.0).words
     found = word_search.transcribe(search, [unsure, heard[1] - log_priors])
     assert [each.text for each in found] == ["", "ba"]
-    assert [each.text for each in word_search.transcribe_nbest(search, [unsure], 3)[0]] == [""]
+    nbest, _ = word_search.transcribe_nbest_words(search, unsure, 3)
+    assert [each.text for each in nbest] == [""]
 
 
 @pytest.mark.release
@@ -95,7 +96,7 @@ def test_a_long_recording_is_read_in_parts(search, monkeypatch):
 
 @pytest.mark.slow
 def test_the_best_of_several_is_the_best(search, heard):
-    found = word_search.transcribe_nbest(search, heard, 2)
+    found = [word_search.transcribe_nbest_words(search, each, 2)[0] for each in heard]
     best = word_search.transcribe(search, heard)
     assert [texts[0].text for texts in found] == [one.text for one in best]
     for texts, one in zip(found, best, strict=True):

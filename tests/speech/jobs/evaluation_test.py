@@ -8,12 +8,14 @@ from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import Utterance, Utterances
 from gossamer.speech.jobs import evaluation
-from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.recognizers.parakeet.programs import ParakeetPrograms
 from gossamer.speech.recognizers.whisper.recognizer import Whisper
 from gossamer.speech.runtime.packed_hybrid import PackedHybrid
 from gossamer.speech.runtime.transcriber.transcriber import Transcriber
 from gossamer.speech.transcript import Transcript
+
+from ..pipeline.reader import one_by_one
 
 HEARD = {1: "one two three four", 2: "five six seven eight", 3: "nine"}
 SPOKEN = {1: "one two three four", 2: "five six eleven eight", 3: "nine"}

@@ -15,7 +15,7 @@ from gossamer.speech.features import mel
 from gossamer.speech.features.front_end import transducer_inputs
 from gossamer.speech.jobs.quantization_study import study
 from gossamer.speech.networks.calibration import calibrate
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.training.recipe import utterance_losses
 
@@ -27,7 +27,7 @@ MODEL = TransducerConfig(
     predictor_size=4,
     joiner_size=5,
 )
-POLICY = named_policy("int4_paper")
+POLICY = LSTM_POLICIES["int4_paper"]
 NETWORK, FLOAT = Transducer(MODEL, 6, POLICY), Transducer(MODEL, 6)
 
 

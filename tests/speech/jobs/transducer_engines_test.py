@@ -8,6 +8,7 @@ import jax
 import numpy as np
 import pytest
 
+from gossamer.core.training import engines
 from gossamer.speech.config.run import (
     AugmentationConfig,
     DataConfig,
@@ -51,7 +52,8 @@ def train(folder, **options):
     data = make_data()
     model = transducer.build_model(config, data)
     params = transducer.initial_parameters(model, config.seed)
-    with transducer.open_engine(config, model, params, data, folder) as engine:
+    task = transducer.make_task(config, model, params, data)
+    with engines.open_engine(task, config, folder) as engine:
         state = jax.tree.map(lambda x: x.copy(), engine.state)
         for batch in itertools.islice(engine.batches, config.optimizer.steps):
             state, report = engine.step(state, batch)

@@ -10,7 +10,7 @@ from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.config.transducer import TransducerConfig
 from gossamer.speech.networks import acoustic, layers
 from gossamer.speech.networks.acoustic_model import AcousticModel
-from gossamer.speech.networks.policies import named_policy, with_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES, with_policy
 from gossamer.speech.networks.transducer import Transducer
 
 from ...arrays import draw
@@ -111,7 +111,7 @@ def apply(monkeypatch):
     [("int4_sawb", DROPOUT), ("int4_pact", DROPOUT), ("int4_bac", DROPOUT), ("int4_bac", 0)],
 )
 def test_a_hybrid_is_the_papers(apply, name, p):
-    model = AcousticModel(AcousticModelConfig(2, 6, 32, DROPOUT), 9, named_policy(name))
+    model = AcousticModel(AcousticModelConfig(2, 6, 32, DROPOUT), 9, LSTM_POLICIES.get(name))
     variables = variables_of(model)
     params = variables["params"]
     x, of_inputs = encoder(params, name, p)
@@ -125,7 +125,7 @@ def transducer(name, **options):
     config = TransducerConfig(
         2, 6, predictor_size=4, joiner_size=8, dropout=DROPOUT, dropconnect=0.0, **options
     )
-    return Transducer(config, 5, named_policy(name))
+    return Transducer(config, 5, LSTM_POLICIES.get(name))
 
 
 @pytest.mark.release
@@ -141,7 +141,7 @@ def test_a_transducer_is_the_papers(apply):
 
 @pytest.mark.slow
 def test_learned_clips_have_the_gradients_of_a_clamp():
-    quantizer = named_policy("int4_pact").activation("encoder_2/input")
+    quantizer = LSTM_POLICIES["int4_pact"].activation("encoder_2/input")
     y, upstream = draw(40), draw(40, seed=1)
     gradient = jax.jit(jax.grad(lambda clips, y: quantizer.apply(clips, y) @ upstream, (0, 1)))
     clips, inputs = gradient({"clip_low": LOW, "clip_high": HIGH}, y)

@@ -22,7 +22,7 @@ from gossamer.speech.networks.calibration import (
     draw_variables,
 )
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.networks.transducer import Transducer
 
 MODEL = TransducerConfig(
@@ -39,7 +39,7 @@ LEARNED = Policy(
         (r"(encoder_1|predictor)/kernel", pact_plus(4, MATRIX, symmetric=True)),
         ("output/kernel", pact_plus(4)),
     ),
-    activations=named_policy("int4_paper").activations,
+    activations=LSTM_POLICIES["int4_paper"].activations,
 )
 NETWORK = Transducer(MODEL, vocabulary_size=6, policy=LEARNED)
 INPUTS = functools.partial(transducer_inputs, DataConfig())
@@ -141,7 +141,7 @@ def test_weights_have_clips_where_these_are_learned(params, clips):
 @pytest.mark.release
 def test_clips_of_a_language_model():
     config = LanguageModelConfig(layers=2, size=5, embedding_size=3, dropout=0.0)
-    model = LanguageModel(config, 6, named_policy("int4_paper"))
+    model = LanguageModel(config, 6, LSTM_POLICIES["int4_paper"])
     shape = jax.ShapeDtypeStruct((1, 2), jnp.int32)
     variables = draw_variables(model, jax.random.key(0), shape)
     params = variables["params"]

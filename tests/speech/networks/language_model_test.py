@@ -16,7 +16,7 @@ from gossamer.speech.jobs import language_model
 from gossamer.speech.jobs.language_model import TrainedLanguageModel
 from gossamer.speech.networks.calibration import calibrate, draw_variables
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy, with_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES, with_policy
 from gossamer.speech.text import Vocabulary
 
 CONFIG = LanguageModelConfig(layers=2, size=12, embedding_size=6, dropout=0.5)
@@ -38,7 +38,7 @@ def build(policy=None):
 @pytest.mark.release
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_steps_give_what_a_run_gives(name):
-    model, variables = build(named_policy(name))
+    model, variables = build(LSTM_POLICIES.get(name))
     expected = jax.jit(model.apply)(variables, LABELS)
     chex.assert_shape(expected, (2, 6, VOCABULARY))
     state = model.initial_state(2)
@@ -68,7 +68,7 @@ def test_dropout_is_drawn_in_training_only():
 
 @pytest.mark.release
 def test_every_product_is_quantized():
-    policy = named_policy("int4_paper")
+    policy = LSTM_POLICIES["int4_paper"]
     model = LanguageModel(CONFIG, VOCABULARY, policy)
     shapes = jax.eval_shape(model.init, jax.random.key(0), LABELS)["params"]
     found = audit(model.apply, build(policy)[1], LABELS, policy=policy, params=shapes)
@@ -80,7 +80,7 @@ def test_every_product_is_quantized():
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", ["int4_paper", "int8"])
 def test_packed_codes_give_the_bits_of_training(name, tmp_path):
-    policy, characters = named_policy(name), Vocabulary.of(["abcdef"])
+    policy, characters = LSTM_POLICIES.get(name), Vocabulary.of(["abcdef"])
     model = with_policy(LanguageModel(CONFIG, VOCABULARY), name)
     variables = draw_variables(model, jax.random.key(0), jax.ShapeDtypeStruct((1, 2), jnp.int32))
     params = variables["params"]

@@ -23,7 +23,7 @@ from gossamer.speech.config.run import (
     SpeechConfig,
 )
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.networks.policies import named_policy, with_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES, with_policy
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.training import recipe
 
@@ -93,7 +93,7 @@ def draw(variables):
 @pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", BITS)
 def test_every_weight_but_the_auxiliary_head_has_the_bits_of_the_name(name):
-    policy, (weight_bits, activation_bits) = named_policy(name), BITS[name]
+    policy, (weight_bits, activation_bits) = LSTM_POLICIES.get(name), BITS[name]
     variables = shapes(name)
     deployed = jax.eval_shape(lambda x: deploy_variables(policy, x), variables)
     found = audit(
@@ -135,7 +135,7 @@ def test_without_policy_variables_stay_as_they_are():
 @pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits():
-    policy, model, inputs = named_policy("int4_paper"), network("int4_paper"), arguments()
+    policy, model, inputs = LSTM_POLICIES["int4_paper"], network("int4_paper"), arguments()
     variables = draw(shapes("int4_paper"))
 
     @jax.jit

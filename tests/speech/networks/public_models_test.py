@@ -14,7 +14,7 @@ import pytest
 
 import gossamer
 from gossamer import speech
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 
 from ...arrays import draw
 
@@ -140,7 +140,7 @@ def test_both_ways_reach_the_recurrent_weights_behind_dropconnect():
 @pytest.mark.slow
 def test_a_policy_that_bypasses_quantize_does_not_leave_weights_in_float():
     model, inputs = MODELS["DBLSTM"]
-    model = model.clone(policy=named_policy("int4_paper"))
+    model = model.clone(policy=LSTM_POLICIES["int4_paper"])
     variables = jax.eval_shape(model.init, KEY, *inputs)
     with pytest.raises(ValueError, match=r"encoder_1/kernel.* in float.*gossamer\.quantize\(model"):
         jax.eval_shape(model.apply, variables, *inputs)

@@ -17,7 +17,7 @@ from gossamer import speech
 from gossamer.core.jax_tools.trees import named_leaves
 from gossamer.core.quantization import CHANNEL, clip_labels, pact_plus, sawb_plus
 from gossamer.core.quantization.files.policy_description import name_policy
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 
 KEY = jax.random.key(0)
 FEATURES = np.random.default_rng(0).normal(size=(4, 6, 10)).astype(np.float32)
@@ -51,7 +51,7 @@ def trained():
 def test_the_papers_transducer_takes_each_policy_by_name_or_as_an_object(name):
     paper = speech.Transducer(speech.TransducerConfig.preset("2108.12074"), 46)
     model = gossamer.quantize(paper, name)
-    assert model == gossamer.quantize(paper, named_policy(name))
+    assert model == gossamer.quantize(paper, LSTM_POLICIES.get(name))
     assert isinstance(model, speech.Transducer)
     assert name_policy(model) == name
     assert set(jax.eval_shape(gossamer.quantize(RNNT, name).init, KEY, *BATCH)) == {"params"}

@@ -10,9 +10,11 @@ import pytest
 import soundfile
 
 from gossamer.speech.pipeline import batch
-from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.options import Options
 from gossamer.speech.transcript import Transcript, Word
+
+from .reader import one_by_one
 
 longest = []
 

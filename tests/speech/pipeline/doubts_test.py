@@ -4,9 +4,11 @@ import pytest
 from gossamer.speech.audio import voice_activity
 from gossamer.speech.audio.voice_activity import Heard
 from gossamer.speech.pipeline._doubts import settle
-from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.pipeline import Pipeline
 from gossamer.speech.transcript import Word, of_words
+
+from .reader import one_by_one
 
 
 def phrase(text, start, confidence):

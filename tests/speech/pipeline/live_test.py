@@ -7,9 +7,11 @@ import numpy as np
 import pytest
 
 from gossamer.speech.pipeline import _live
-from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.pipeline.pipeline import Pipeline
 from gossamer.speech.transcript import Transcript
+
+from .reader import one_by_one
 
 RATE = 8000
 COUNTER = Engine(RATE, 12.0, one_by_one(lambda x, _: Result([Transcript(str(len(x)), [], 0)], [])))

@@ -2,11 +2,16 @@
 
 import numpy as np
 
-from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
+from gossamer.speech.pipeline.engine import Engine, Result
 from gossamer.speech.transcript import Word, of_words
 
 RATE = 1000
 WORD, GAP = 300, 200  # samples
+
+
+def one_by_one(transcribe):
+    """Makes `Engine.transcribe` from a function of one waveform and the length of n-best lists."""
+    return lambda pieces, nbest: [transcribe(piece.waveform, nbest) for piece in pieces]
 
 
 def speak(number):

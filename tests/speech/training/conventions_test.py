@@ -13,8 +13,10 @@ import pytest
 from gossamer import speech
 from gossamer.speech.training import label_noise_variants
 from gossamer.speech.training.banded_loss import banded_transducer_loss, ctc_centers
+from gossamer.speech.training.joiner_modules import prepare_joiner
+from gossamer.speech.training.joiner_tiles import read_tiles
 from gossamer.speech.training.sparse_loss import sparse_transducer_loss
-from gossamer.speech.training.transducer_loss import joint_arc_log_probs, transducer_loss
+from gossamer.speech.training.transducer_loss import arc_log_probs, transducer_loss
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +32,12 @@ def normal(*shape):
 
 
 def blanks_by_frame(joiner, frames_per_tile=2):
-    arcs = joint_arc_log_probs(joiner, ENCODED, PREDICTED, LABELS, frames_per_tile=frames_per_tile)
+    """Calls a joiner as `joint_transducer_loss` does, but keeps the frames apart."""
+    joiner, num_logits = prepare_joiner(joiner, ENCODED[:, :1, None], PREDICTED[:, None])
+    read = functools.partial(arc_log_probs, labels=LABELS)
+    arcs = read_tiles(
+        read, joiner, ENCODED, PREDICTED, num_logits=num_logits, frames_per_tile=frames_per_tile
+    )
     return arcs.blank[0, :, 0]
 
 

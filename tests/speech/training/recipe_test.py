@@ -7,7 +7,7 @@ import optax
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.training import loop
+from gossamer.core.training import distribute, loop
 from gossamer.speech.config.run import (
     AugmentationConfig,
     CompressionConfig,
@@ -131,6 +131,18 @@ def test_sampling_needs_a_language_model():
         recipe.loss_function(config, NETWORK)
 
 
+def training_step(config, optimizer):
+    return distribute.learner_step(
+        recipe.loss_function(config, NETWORK),
+        optimizer,
+        config.learners,
+        config.compression,
+        learning_rate=recipe.schedule(config.optimizer),
+        num_parts=config.optimizer.microbatches,
+        curvature=False,  # The gradient of the recursion is not differentiable.
+    )
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("algorithm", ["dpsgd", "ssgd", "delay_by_one"])
 def test_learners_learn_together(params, algorithm):
@@ -140,7 +152,7 @@ def test_learners_learn_together(params, algorithm):
     config = dataclasses.replace(CONFIG, learners=chosen)
     optimizer = recipe.optimizer(config)
     state = loop.init_state(params, optimizer, jax.random.key(1), num_learners=2)
-    step = learners.parallelize(recipe.training_step(config, NETWORK, optimizer), 2)
+    step = learners.parallelize(training_step(config, optimizer), 2)
     batch = jax.tree.map(lambda *leaves: jnp.stack(leaves), make_batch(0), make_batch(1))
     losses, rates = [], []
     for _ in range(CONFIG.optimizer.steps):
@@ -167,7 +179,7 @@ def test_learners_learn_from_compressed_gradients(params, scheme):
     )
     optimizer = recipe.optimizer(config)
     state = loop.init_state(params, optimizer, jax.random.key(1), num_learners=2)
-    step = learners.parallelize(recipe.training_step(config, NETWORK, optimizer), 2)
+    step = learners.parallelize(training_step(config, optimizer), 2)
     batch = jax.tree.map(lambda *leaves: jnp.stack(leaves), make_batch(0), make_batch(1))
     losses, ratios = [], []
     for _ in range(CONFIG.optimizer.steps):

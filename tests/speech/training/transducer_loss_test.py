@@ -373,11 +373,11 @@ def test_bad_arguments_are_named():
 @pytest.mark.slow
 @pytest.mark.parametrize(("platform", "frames"), [("cpu", 8), ("cuda", 512), ("tpu", 512)])
 def test_tiles_follow_the_platform(platform, frames):
-    def arcs(encoded, predicted):
-        labels = jnp.ones((8, 31), jnp.int32)
-        return transducer_loss.joint_arc_log_probs(jnp.add, encoded, predicted, labels)
+    def losses(encoded, predicted):
+        targets = jnp.zeros((8, 1024)), jnp.ones((8, 31), jnp.int32), jnp.zeros((8, 31))
+        return transducer_loss.joint_transducer_loss(jnp.add, encoded, predicted, *targets)
 
-    traced = jax.jit(arcs).trace(jnp.zeros((8, 1024, 5)), jnp.zeros((8, 32, 5)))
+    traced = jax.jit(losses).trace(jnp.zeros((8, 1024, 5)), jnp.zeros((8, 32, 5)))
     assert f"<8x{frames}x32x5xf32>" in traced.lower(lowering_platforms=(platform,)).as_text()
 
 

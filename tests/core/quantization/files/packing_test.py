@@ -20,7 +20,7 @@ from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.config.language_model import PRESETS as LM_PRESETS
 from gossamer.speech.config.transducer import PRESETS
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.networks.transducer import Transducer
 
 SHAPES = [(2, 5, 12), (1, 1), (3, 7), (2, 16, 8), (13, 2)]
@@ -123,7 +123,7 @@ def test_a_file_takes_half_a_byte_for_each_code(tmp_path):
 @pytest.mark.release
 def test_recognizer_and_language_models_of_the_paper_shrink_as_in_the_paper():
     """7.6 times in arXiv:2206.07882; the auxiliary head is not used in recognition."""
-    policy = named_policy("int4_paper")
+    policy = LSTM_POLICIES["int4_paper"]
     labels = jnp.zeros((1, 1), jnp.int32)
 
     def deploy(model, *inputs):

@@ -9,7 +9,12 @@ from gossamer.physics.spins.model.lattice import Lattice
 from gossamer.physics.spins.model.model import SpinModel
 from gossamer.physics.spins.samplers.sampler import chain
 from gossamer.physics.spins.samplers.sweeps import heat_bath, over_relaxation
-from gossamer.physics.spins.samplers.tempering import in_order, tempering
+from gossamer.physics.spins.samplers.tempering import tempering
+
+
+def in_order(state):
+    """The replicas from the coldest to the hottest."""
+    return jax.tree.map(lambda leaf: leaf[state.order], state.replicas)
 
 
 @pytest.mark.release

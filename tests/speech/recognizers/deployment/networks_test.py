@@ -12,7 +12,7 @@ import pytest
 from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.networks.language_model import LanguageModel
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.recognizers.deployment import networks
 
 from ....arrays import draw
@@ -128,7 +128,7 @@ def test_joiner(make_recognizer, quantize, joiner):
 @pytest.mark.parametrize("quantize", [None, "int4_paper", "int4_bac", "int4_sawb"])
 def test_language_model(quantize, layers):
     config = LanguageModelConfig(layers=layers, size=12, embedding_size=6)
-    model = LanguageModel(config, 9, named_policy(quantize))
+    model = LanguageModel(config, 9, LSTM_POLICIES.get(quantize))
     labels = jnp.zeros((1, 3), jnp.int32)
     variables = jax.jit(model.copy(policy=None).init)(jax.random.key(0), labels)
     if quantize is not None:

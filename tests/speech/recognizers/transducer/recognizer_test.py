@@ -15,7 +15,7 @@ from gossamer.core.quantization.in_layers.sites import deploy_variables
 from gossamer.core.quantization.modules.linen_layers import placeholder_clips
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.transducer import TransducerConfig
-from gossamer.speech.networks.policies import named_policy
+from gossamer.speech.networks.policies import LSTM_POLICIES
 from gossamer.speech.networks.transducer import Transducer
 from gossamer.speech.recognizers.transducer import module_transducer, recognizer
 from gossamer.speech.recognizers.transducer.recognizer import Recognizer
@@ -138,7 +138,7 @@ def first_clip(size, path, leaf):
 @pytest.fixture(scope="module")
 def quantized(model):
     """The same recognizer with 4-bit codes and clips that its values fill."""
-    policy = named_policy("int4_paper")
+    policy = LSTM_POLICIES["int4_paper"]
     network = Transducer(CONFIG.model, vocabulary_size=len(model.vocabulary), policy=policy)
     inputs = np.zeros((1, 8, 240)), np.zeros((1, 8)), np.zeros((1, 2), np.int32)
     clips = jax.eval_shape(lambda: placeholder_clips(network, model.params["params"], *inputs))
