@@ -2,9 +2,7 @@
 
 `training.distribute` builds the optimizer from them.  JAX is not imported, so `--help` is fast.
 
-A learner is a data-parallel replica, and an engine is the backend that runs the replicas. A scheme
-is a compression method, and `rate` its compression ratio. To gossip is to average weights with the
-neighbors in a topology.
+A scheme is a compression method. To gossip is to average weights with the neighbors in a topology.
 """
 
 from dataclasses import dataclass

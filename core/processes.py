@@ -5,7 +5,6 @@ All of them see one run folder, in which the first one writes.  In a program of 
 is here costs nothing.
 
 The "coordinator" is the key-value service of ``jax.distributed``, which the first process hosts.
-"Learners" are data-parallel replicas, and the "engine" is how they are mapped onto devices.
 """
 
 import importlib.metadata

@@ -1,7 +1,6 @@
 """Transcripts of recordings, their words with times, and the joining of their pieces.
 
-A *piece* is a chunk of a recording that was decoded by itself. `labels` are a transcript's
-characters, each with the time in seconds at which it was emitted.
+`labels` are a transcript's characters, each with the time in seconds at which it was emitted.
 """
 
 import heapq

@@ -23,11 +23,9 @@ Transforms before `mix` see only one replica: gradient clipping is local, and mo
 averaged. Batch normalization statistics are not averaged either. For evaluation, average them
 together with the parameters, using `learners.average`.
 
-In identifiers, a learner is a replica, and a pull is the gossip correction (W - I) y. Under
-`across_nodes`, which wraps an optimizer for ``jax.jit`` on a device mesh, each replica is a node: a
-group of devices, usually one machine. `surroundings` tells how the update is mapped: `are_nodes`
-under `across_nodes`, and `are_simulated` under ``jax.vmap``. Frozen arrays are parameters that the
-optimizer does not train; `frozen.hide` masks them, and `frozen.put_back` restores them.
+A pull is the gossip correction (W - I) y. `surroundings` tells how the update is mapped:
+`are_nodes` under `across_nodes`, and `are_simulated` under ``jax.vmap``. `frozen.hide` masks frozen
+arrays, and `frozen.put_back` restores them.
 
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,

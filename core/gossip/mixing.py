@@ -15,13 +15,11 @@ is the complete graph, whose all-reduce sums in an order that XLA chooses.
 A replica is called a learner in identifiers. Replicas are "simulated" if their axis is one of
 ``jax.vmap``, in which case they share a device and send nothing.
 
-Under `across_nodes`, which wraps an optimizer for ``jax.jit`` on a device mesh, each replica is a
-node: a group of devices, usually one machine. `are_nodes` tests for that, and `have_devices` for
-exactly one device per replica. A pull is the change (W - I) x, and a `mixing` is one W, as pairs
-(sources, weight) in which replica i receives from ``sources[i]``. `rounded` returns its argument,
-but keeps XLA from fusing a multiplication with the following addition. `divided_mean` is an
-all-reduce mean in which the devices of a node send different elements. `trees.widen` casts to at
-least float32.
+`are_nodes` tests for that, and `have_devices` for exactly one device per replica. A pull is the
+change (W - I) x, and a `mixing` is one W, as pairs (sources, weight) in which replica i receives
+from ``sources[i]``. `rounded` returns its argument, but keeps XLA from fusing a multiplication with
+the following addition. `divided_mean` is an all-reduce mean in which the devices of a node send
+different elements. `trees.widen` casts to at least float32.
 """
 
 import functools

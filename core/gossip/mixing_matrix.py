@@ -12,8 +12,8 @@ clears an entry, and so leads to a face of lower dimension of the Birkhoff polyt
 thus needs at most (n - 1)^2 + 1 terms.  A matrix that is a disjoint union of k permutations of one
 weight, like those of most communication graphs, needs k.
 
-A learner is a data-parallel replica. An `Exchange` is one pair (permutation, weight), and a mixing
-is the tuple of the exchanges that add up to one W.
+An `Exchange` is one pair (permutation, weight), and a mixing is the tuple of the exchanges that add
+up to one W.
 
 References:
     G. Birkhoff, "Tres observaciones sobre el algebra lineal", 1946.

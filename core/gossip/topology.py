@@ -25,9 +25,8 @@ square" bounds the expected fraction of the squared disagreement that remains af
 
 `mixing_analysis` computes these quantities and the resulting limits on the learning rate.
 
-In identifiers, a learner is a replica. A permutation is an array `sources`, in which replica i
-receives from ``sources[i]``. An `Exchange` is a permutation with its weight, and a mixing is the
-tuple of the exchanges that add up to one W.
+A permutation is an array `sources`, in which replica i receives from ``sources[i]``. An `Exchange`
+is a permutation with its weight, and a mixing is the tuple of the exchanges that add up to one W.
 
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,

@@ -16,10 +16,8 @@ A `Compressor` chooses c_i and averages it; see `sparsification` (ScaleCom and o
 `optimizers`. A gradient that contains NaN or infinity is treated as zero. The residuals take as
 much memory as float32 gradients, and are part of the optimizer state.
 
-In identifiers, a rate is a compression ratio, dense means uncompressed, `memory` is the
-compressor's state, and a learner is a replica. Frozen arrays are parameters that the optimizer does
-not train: `frozen.find` flags them, `hide` and `select` remove them from a pytree and a list, and
-`put_back` and `merge` restore them.
+`memory` is the compressor's state. `frozen.find` flags frozen arrays, `hide` and `select` remove
+them from a pytree and a list, and `put_back` and `merge` restore them.
 
 References:
     C.-Y. Chen et al., "ScaleCom", 2020, arXiv:2104.11125.

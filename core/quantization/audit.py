@@ -9,9 +9,6 @@ It raises if a tensor that the policy quantizes reached its product in float. `t
 
 Terms:
 
-    policy   the user's rules, which assign quantizers to weights and activations by path
-    site     the named place where a weight's input is quantized, such as "dense/input"
-    codes    quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
     product  a matmul or convolution; a `Product` may also describe an embedding lookup
     mark     the name scope with the weight's path and the bit widths of both operands
 """

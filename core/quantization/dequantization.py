@@ -1,10 +1,6 @@
 """Dequantizes packed and trainable weights to float arrays.
 
-A packed weight (`Stored`) holds quantized values ("codes") and scales. A trainable weight
-(`Trainable`) holds floats that each forward pass quantizes. Its `rounding` says how: by a `Recipe`,
-which is a quantizer and a layout, or on fixed levels. A layout reshapes a parameter to a stack of
-matrices, and lists its stack, input and output axes. `q4_0` is llama.cpp's 4-bit format, with one
-scale per group of 32 inputs.
+`q4_0` is llama.cpp's 4-bit format, with one scale per group of 32 inputs.
 """
 
 import math

@@ -11,10 +11,9 @@ So only saturated values move the threshold. PACT+ lets the other values move it
 rounding errors: dx_hat/da = (x_hat - x) / a where |x| < a. The asymmetric forms learn a lower and
 an upper threshold. The classes here compute the scale s, and `quantizer.round_clip` the gradients.
 
-A threshold is also called a "clip", and "codes" are the quantized integers. A block is the set of
-elements that share a scale; `blocked` is an array reshaped by `Quantizer._split`, so that `_axes`
-are the axes within a block. Parameters have one element per block: `blocks.squeeze` drops those
-axes, and `blocks.unsqueeze` restores them with size 1.
+`blocked` is an array reshaped by `Quantizer._split`, so that `_axes` are the axes within a block.
+Parameters have one element per block: `blocks.squeeze` drops those axes, and `blocks.unsqueeze`
+restores them with size 1.
 
 References:
     J. Choi et al., "PACT: Parameterized Clipping Activation for Quantized Neural Networks", 2018,

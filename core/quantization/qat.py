@@ -9,19 +9,14 @@ feature of a matmul, for each row of an embedding table, and for each token of a
     network = quantize(apply, policy)
     outputs = network(params, inputs)
 
-A policy that learns clipping thresholds ("clips") needs explicit state instead:
+A policy that learns clipping thresholds needs explicit state instead:
 
     clips = network.init(params, inputs)               # calibrates the thresholds on a batch
     outputs = network.apply(params, clips, inputs)     # differentiable, for training
     weights = network.deploy(params, clips, inputs)    # packed weights, which `apply` also accepts
 
-A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. The first
-call that uses a weight makes this "decision": a `Recipe` (quantizers and axis layout), or a reason
-to stay in float. A "site" names the input activation of a weight. An "edition" is the set of
-quantization rules of a release. `Traced` is the jaxpr of one call, with its decisions; its `types`
-are the parameters' shapes and dtypes. A `Stored` weight is packed, and a `Trainable` wraps a float
-weight with its recipe (its "rounding"). `is_weight` and `has_weights` test for quantized weights,
-not for plain float arrays.
+`Traced` is the jaxpr of one call, with its decisions; its `types` are the parameters' shapes and
+dtypes.
 """
 
 import dataclasses

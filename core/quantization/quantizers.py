@@ -20,9 +20,8 @@ ends and 0 outside ("mask") or 1 everywhere ("pass").
 
 Parameters of a quantizer are a small dictionary; an optimizer sees them like any others.
 
-A "clip" is a clipping threshold. A block is the set of elements that share one scale, and `blocked`
-is an array reshaped so that blocks have their own axes. `levels` is 2^(bits - 1) - 1. "With
-residual" means that rounding errors contribute to the gradient too.
+`blocked` is an array reshaped so that blocks have their own axes. `levels` is 2^(bits - 1) - 1.
+"With residual" means that rounding errors contribute to the gradient too.
 
 References:
     J. Choi et al., "Accurate and Efficient 2-bit Quantized Neural Networks", 2019 (SAWB, PACT).

@@ -8,11 +8,10 @@ of the sum over them, which compilers may fuse). If only one operand is quantize
 first. Gradients are those of the float product. Each product carries a named scope with the name of
 its weight and the bits of both operands, which `audit` finds in the jaxpr.
 
-"Codes" are quantized integer values. A "product" is a matmul, its "rows" are the examples or
-tokens, and "numbers" are dequantized floats. `PackedCodes` are codes in the layout of the native
-(C++) CPU kernel, see `kernels.matmul.packed`. `lasting_jvp` and `lasting_vjp` are
-`jax.custom_jvp` and `jax.custom_vjp` with rules that also hold in second derivatives through a
-scan.
+A "product" is a matmul, its "rows" are the examples or tokens, and "numbers" are dequantized
+floats. `PackedCodes` are codes in the layout of the native (C++) CPU kernel, see
+`kernels.matmul.packed`. `lasting_jvp` and `lasting_vjp` are `jax.custom_jvp` and `jax.custom_vjp`
+with rules that also hold in second derivatives through a scan.
 """
 
 import functools

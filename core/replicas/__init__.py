@@ -1,5 +1,7 @@
 """What all distributed transforms share: gossip, gradient compression and `across_nodes`.
 
+The inner axes are the mesh axes within a replica, and to divide an array is to shard it over them.
+
 Communication:
 
     collectives     sums, gathers and permutations over the replica axis

@@ -10,10 +10,7 @@
 A transform cannot ask optax what wraps it, so this module finds ``MultiSteps`` on the call stack,
 and replaces two functions of that one object. Runs without a bad gradient keep their results.
 
-A replica is one data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node,
-a group of devices, one replica. A "guard" is an enclosing transform that replaces non-finite
-gradients with zeros. `diagnostics.optional(default)` makes a function return `default` if reading
-the call stack fails.
+`diagnostics.optional(default)` makes a function return `default` if reading the call stack fails.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,9 +1,6 @@
 """Joins arrays into one vector per dtype, so that they travel as one message.
 
-A message is one collective, and `move` is the function that performs it. A replica is one
-data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node, a group of
-devices, one replica. Its "inner axes" are the mesh axes within a node, and to "divide" an array is
-to shard it over them.
+A message is one collective, and `move` is the function that performs it.
 """
 
 import math

@@ -13,8 +13,8 @@ receive waits behind what it is sending. For the same reason two peers swap arra
 Simulated replicas, devices of one process, GPUs and TPUs get the collectives of JAX. On GPUs,
 `keep_received` also stops the compiler from repeating an all-gather.
 
-A replica is one data-parallel worker. Simulated replicas are those of ``jax.vmap``.
-`shared_devices` runs several replicas on each device, along `local_axes.LOCAL_AXIS`.
+Simulated replicas are those of ``jax.vmap``. `shared_devices` runs several replicas on each device,
+along `local_axes.LOCAL_AXIS`.
 """
 
 import jax

@@ -3,9 +3,7 @@
 A mask around a transform hides them from it anyway. For a mask before, after or inside it,
 `across_nodes` names them here while it traces the update.
 
-A frozen array is a parameter that the optimizer does not train, and an exchange is the
-communication between replicas. `across_nodes` is the optimizer wrapper that makes each node, a
-group of devices, one replica.
+An exchange is the communication between replicas.
 """
 
 import contextlib

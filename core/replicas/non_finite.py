@@ -1,9 +1,7 @@
 """Keeps one replica's NaN or infinite gradients from reaching the others.
 
-A replica is one data-parallel worker. A gradient is "bad" if any element is not finite. A "guard"
-is a transform that removes such values, and an optimizer state is "exposed" if gradients reach it
-before any guard. Frozen arrays are parameters that are not trained. `across_nodes` is the optimizer
-wrapper that makes each node, a group of devices, one replica.
+A gradient is "bad" if any element is not finite. An optimizer state is "exposed" if gradients reach
+it before any guard.
 """
 
 import contextlib

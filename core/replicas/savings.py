@@ -4,8 +4,7 @@ The cause goes into the report of `measure_traffic`. Under `across_nodes` it is 
 unless the transform was asked to send that much.
 
 Dense training all-reduces uncompressed gradients in every step. A "note" is a marker in the jaxpr
-that `measure_traffic` reads. `across_nodes` is the optimizer wrapper that makes each node, a group
-of devices, one replica. Simulated replicas are those of ``jax.vmap``, which send nothing.
+that `measure_traffic` reads. Simulated replicas are those of ``jax.vmap``, which send nothing.
 """
 
 from typing import Any

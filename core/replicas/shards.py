@@ -1,11 +1,7 @@
 """Shards arrays over the devices of one replica, so that each element is sent only once.
 
-A replica (a "learner" in identifiers) may be a node of several devices. If all of them held a full
-message, all would send it. Messages are therefore first sharded over the node's fast links.
-
-To "divide" an array is to shard it in this way, and the "inner axes" are the mesh axes within a
-replica. `across_nodes` is the optimizer wrapper that makes each node, a group of devices, one
-replica.
+A replica may be a node of several devices. If all of them held a full message, all would send it.
+Messages are therefore first sharded over the node's fast links.
 """
 
 from collections.abc import Callable

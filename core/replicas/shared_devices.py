@@ -9,9 +9,9 @@ No collective may stay untranslated, since it would silently run over the device
 learners. Whatever has no translation raises `NotImplementedError`, and `parallelize` then falls
 back to ``jax.vmap``.
 
-A "learner" is a replica. `LOCAL_AXIS` is the `vmap` axis over the k replicas of one device. In the
-translation rules (`_RULES`), `axis` is the mesh axis over the devices, and `options` are the
-parameters of the jaxpr equation that is replaced.
+`LOCAL_AXIS` is the `vmap` axis over the k replicas of one device. In the translation rules
+(`_RULES`), `axis` is the mesh axis over the devices, and `options` are the parameters of the jaxpr
+equation that is replaced.
 """
 
 import dataclasses

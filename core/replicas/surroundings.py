@@ -2,10 +2,9 @@
 
 `chain_order` checks its position in the optax chain.
 
-A replica is one data-parallel worker. `across_nodes` is the optimizer wrapper that makes each node,
-a group of devices, one replica. Before it runs an optimizer, it traces it for inspection only,
-which is called a "survey". A "guard" is a transform that replaces non-finite gradients with zeros.
-A "skip" is a microbatch that ``optax.MultiSteps`` drops because of its `should_skip_update_fn`.
+Before `across_nodes` runs an optimizer, it traces it for inspection only, which is called a
+"survey". A "skip" is a microbatch that ``optax.MultiSteps`` drops because of its
+`should_skip_update_fn`.
 """
 
 import contextlib

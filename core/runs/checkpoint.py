@@ -9,9 +9,9 @@ resume. Nothing is pickled.
     checkpoints/<step>/record  the metadata, and the shape, dtype and CRC-32 of each leaf, as JSON
 
 The "record" is that JSON object, and an "entry" describes one leaf in it. A "draft" is a checkpoint
-that is not published yet, and the "manifest" is a file with the checksums of the others. A
-"learner" is a data-parallel replica; a training state has a leading axis of replicas.
-`processes.largest` is the maximum of a value over all processes, and so also a barrier.
+that is not published yet, and the "manifest" is a file with the checksums of the others. A training
+state has a leading axis of replicas. `processes.largest` is the maximum of a value over all
+processes, and so also a barrier.
 """
 
 import contextlib

@@ -1,7 +1,4 @@
-"""Diagnostics: the interface of periodic measurements during training.
-
-A learner is one data-parallel replica.
-"""
+"""Diagnostics: the interface of periodic measurements during training."""
 
 from collections.abc import Callable
 from typing import Any

@@ -4,12 +4,11 @@
 checkpoints of everything that determines a run: state with its random key, data position, unlogged
 metrics, best validation so far. A run killed at any moment resumes bit-exactly.
 
-A learner is a data-parallel replica, and a row is one example of a batch. The loop's memory
-(`_Memory`) is its own state, which each checkpoint stores. The window holds the metrics of the
-steps since the last log line. A position is the state of the data iterator. A fingerprint is a few
-numbers that summarize the initial state, the schedule and the first batch, see `run_start`.
-`processes.largest` and `processes.collect` are the maximum and the all-gather of a Python value
-over all processes, which must all call them.
+The loop's memory (`_Memory`) is its own state, which each checkpoint stores. The window holds the
+metrics of the steps since the last log line. A position is the state of the data iterator. A
+fingerprint is a few numbers that summarize the initial state, the schedule and the first batch, see
+`run_start`. `processes.largest` and `processes.collect` are the maximum and the all-gather of a
+Python value over all processes, which must all call them.
 """
 
 import copy

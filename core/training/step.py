@@ -10,9 +10,8 @@ matrix of gossip would not be doubly stochastic and the mean of the learners wou
 takes a message from all to all; without `global_messages` such a gradient counts as zero instead.
 With microbatches the gradient of a batch is accumulated in parts, one in memory at a time.
 
-A learner is one data-parallel replica, a row is one example of a batch, and a part is a microbatch.
-Gossip is decentralized averaging, in which each replica mixes its parameters with those of its
-neighbors. The guard is the skipping of non-finite steps.
+A part is a microbatch. Gossip is decentralized averaging, in which each replica mixes its
+parameters with those of its neighbors. The guard is the skipping of non-finite steps.
 """
 
 import functools

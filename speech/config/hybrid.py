@@ -1,8 +1,7 @@
 """Configurations of hybrid recognizers and their acoustic models; without JAX, for quick help.
 
-A hybrid is an HMM recognizer whose states are scored by a neural acoustic model. Its targets are
-the HMM states that an alignment assigns to the frames. `start_from` is the option `--model`.
-Learners are data-parallel replicas, and a conversation side is one channel of one file.
+A hybrid's targets are the HMM states that an alignment assigns to the frames. `start_from` is the
+option `--model`. A conversation side is one channel of one file.
 """
 
 import dataclasses

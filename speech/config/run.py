@@ -2,8 +2,8 @@
 
 `presets` has named configurations; `speech.training.recipe` builds the training from them.
 
-Learners are data-parallel replicas. A manifest is a file that lists recordings and their
-transcripts. A bucket holds recordings of similar length, and its rows are its global batch size.
+A manifest is a file that lists recordings and their transcripts. A bucket holds recordings of
+similar length, and its rows are its global batch size.
 """
 
 from dataclasses import dataclass, field

@@ -1,8 +1,6 @@
 """Scoring a recognizer on held-out recordings.
 
-An `Engine` is a loaded recognizer with its search. To *read* recordings is to transcribe them. A
-*side* is one channel of a conversation, and its *moments* are the mean and variance of its
-features, by which some models normalize.
+To *read* recordings is to transcribe them.
 """
 
 import math

@@ -3,11 +3,9 @@
 The input projection ``x W_x + b`` is one matmul for all frames and directions, outside the
 recurrence (`core.layers.recurrence`).
 
-Inputs, weights and hidden states are each a `Tensor`: a float array, or `Quantized` integers
-(*codes*) with a scale. The `policy` chooses the quantizer of each weight and of each *site*, an
-activation such as "input" or "hidden"; `clips` are a quantizer's clipping thresholds. The hidden
-state is quantized once, when it is produced: the recursion and the next layer see the same codes,
-if the policy `shares_codes`.
+Inputs, weights and hidden states are each a `Tensor`: a float array, or `Quantized` codes with a
+scale. The sites include "input" and "hidden". The hidden state is quantized once, when it is
+produced: the recursion and the next layer see the same codes, if the policy `shares_codes`.
 
 References:
     Wan et al., Regularization of neural networks using DropConnect, 2013 (here on the recurrent

@@ -9,8 +9,7 @@ of Saon et al.).  ``encode`` and ``predict`` return their vectors already projec
 size, so that the loss, which visits every pair (t, u), repeats only ``join``.  A small linear layer
 on the encoder, ``connect``, gives the logits of an auxiliary CTC loss.
 
-A `policy` chooses the quantizer of each weight and activation. Between layers, an activation is a
-`Tensor`: a float array, or `Quantized` integers (*codes*) with a scale.
+Between layers, an activation is a `Tensor`: a float array, or `Quantized` codes with a scale.
 
 References:
     Graves, Sequence transduction with recurrent neural networks, 2012, arXiv:1211.3711.

@@ -2,8 +2,6 @@
 
 A long piece is halved at a pause: a recognizer that has drifted into another language, or has met a
 second one, recovers where a piece begins. A short phrase is padded with faint noise instead.
-
-A *piece* is a chunk of audio that the recognizer decodes in one pass.
 """
 
 import statistics

@@ -3,9 +3,6 @@
 A family of recognizers supplies an `Engine`, of which three fields are required. Reading, voice
 activity detection, cutting, batching, streaming by utterance and all output formats come from the
 pipeline. `speech.recognizers.families` registers the families.
-
-A *piece* is a chunk of audio that is short enough for one pass of the recognizer. A *side* is one
-channel of a conversation, and its *moments* are the mean and variance of its features.
 """
 
 import dataclasses

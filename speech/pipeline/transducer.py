@@ -1,8 +1,4 @@
-"""The engine of a transducer that searches on the host, with networks in NumPy, ONNX or JAX.
-
-An `Engine` is the pipeline's interface to a recognizer, and a `Piece` is a chunk of audio that it
-decodes in one pass. A *side* is one channel, over which some models normalize their features.
-"""
+"""The engine of a transducer that searches on the host, with networks in NumPy, ONNX or JAX."""
 
 import dataclasses
 from collections.abc import Sequence

@@ -3,10 +3,8 @@
 The files are those of `gossamer train`; see `transducer.recognizer`, `decoding.language_model` and
 `deployment.hybrid_export`. A user's own transducer has that of `transducer.module_file`.
 
-A *hybrid* is an `AcousticModel` (here a deep bidirectional LSTM, DBLSTM) whose outputs are tied HMM
-states (*pdfs*), decoded with a lexicon. A *policy* chooses the quantizer of each weight and
-activation, and *packed* weights are stored as low-bit integers. *Our* models are this package's own
-classes, as opposed to a user's module.
+A hybrid's `AcousticModel` is here a deep bidirectional LSTM (DBLSTM). *Our* models are this
+package's own classes, as opposed to a user's module.
 """
 
 import dataclasses

@@ -2,11 +2,9 @@
 
 They start at once, since nothing is compiled.
 
-A *packed* model is a file of weights, each a float array or `Coded`: integers (*codes*) with a
-scale. A *site* is the path of an activation that may be quantized, such as "encoder_1/input"; a
-`Site` is its quantizer, and a *clip* its clipping threshold. A `Value` is a float activation or
-`Codes`, whose field `whole` holds the integers. `.numbers` dequantizes either kind. A *policy*
-chooses the quantizers, and `_round` applies one to an activation.
+A weight is a float array or `Coded`, and a `Site` is the quantizer of a site. A `Value` is a float
+activation or `Codes`, whose field `whole` holds the integers. `.numbers` dequantizes either kind.
+`_round` quantizes an activation.
 """
 
 import json

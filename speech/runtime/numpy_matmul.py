@@ -3,10 +3,10 @@
 The kernels (`core.kernels`) are available if gossamer was installed with a compiler;
 they give exactly the same integer sums, without dequantizing the weights.
 
-A quantized weight is `Coded`: integers (*codes*) with a scale for each *group* of consecutive
-inputs. A quantized activation is `Codes`, with a scale for each *part*: an equal slice of its
-features, such as one direction of a bidirectional LSTM. So groups belong to the weight, and parts
-to its input. A `Site` is an activation's quantizer, and `numbers` are dequantized values.
+A quantized weight is `Coded`: codes with a scale for each *group* of consecutive inputs. A
+quantized activation is `Codes`, with a scale for each *part*: an equal slice of its features, such
+as one direction of a bidirectional LSTM. So groups belong to the weight, and parts to its input. A
+`Site` is an activation's quantizer, and `numbers` are dequantized values.
 """
 
 import functools

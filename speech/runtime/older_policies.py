@@ -1,8 +1,7 @@
 """Describes the activations in files up to release 0.11.0, which only name their policy.
 
-A *policy* chooses the quantizers. A *site* is the path of an activation, and a *clip* its clipping
-threshold. A policy *shares codes* if an LSTM passes its quantized hidden states to the next layer.
-A quantizer's "blocks" says which values share a scale.
+A policy *shares codes* if an LSTM passes its quantized hidden states to the next layer. A
+quantizer's "blocks" says which values share a scale.
 """
 
 import re

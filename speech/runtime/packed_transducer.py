@@ -2,10 +2,9 @@
 
 No compilation or export step is needed.
 
-A *packed* model is one safetensors file, whose weights may be quantized integers (*codes*).
-`Layers` runs its layers by name, with their quantizers. An `ArrayNetwork` is a function with the
-shapes of its inputs and outputs, like an ONNX graph; "rows" is its batch axis, one row per
-hypothesis. `packed_file.refuse_damage` reports an error in its block as a damaged file.
+`Layers` runs a packed model's layers by name, with their quantizers. An `ArrayNetwork` is a
+function with the shapes of its inputs and outputs, like an ONNX graph; "rows" is its batch axis,
+one row per hypothesis. `packed_file.refuse_damage` reports an error in its block as a damaged file.
 """
 
 import json

@@ -1,8 +1,6 @@
 """Parameter shapes implied by configurations, to validate packed files; without JAX.
 
-A *packed* file is a saved model, whose weights may be quantized integers (`codes`). A *hybrid* is
-an acoustic model whose outputs are `num_pdfs` tied HMM states. `_lstm`, `_dense` and `_norm` yield
-the (path, shape) pairs of one layer.
+`_lstm`, `_dense` and `_norm` yield the (path, shape) pairs of one layer.
 """
 
 import math

@@ -8,8 +8,7 @@ It attends to the whole recording.  Streaming encodes windows instead and keeps 
 
     | PAST_SECONDS | STEP_SECONDS | FUTURE_SECONDS |
 
-A *hybrid* is an acoustic model of HMM states; the one used here has Whisper's encoder. It is
-*packed*, stored in one file, whose hash (`digest`) identifies it.
+The hybrid that is used here has Whisper's encoder. The hash of its file (`digest`) identifies it.
 """
 
 import functools

@@ -9,11 +9,9 @@ filler. They are ordinary examples, and a loss needs no weights for them.
 All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Seeking to a
 batch plans all earlier epochs without loading audio: under a microsecond for each row and epoch.
 
-A *plan* lists the contents of batches, without their audio. A *row*, or *item*, is one example of a
-batch: one utterance, or several joined by silences. A *bucket* is a batch shape: the longest audio,
-the longest text and the batch size (`rows`). *Speed* resamples the audio, and *tempo* keeps its
-pitch. With `replicas`, an epoch makes one *pass* over the utterances for each fixed speed or tempo;
-these are copies of the data, not of a model.
+An *item* is a planned row: one utterance, or several joined by silences. *Speed* resamples the
+audio, and *tempo* keeps its pitch. With `replicas`, an epoch makes one *pass* over the utterances
+for each fixed speed or tempo; these are copies of the data, not of a model.
 """
 
 import bisect

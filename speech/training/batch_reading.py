@@ -1,9 +1,8 @@
 """Loading of a planned batch: audio, speed perturbation, splicing and padding.
 
-A `PlannedBatch` names a *bucket*, the padded shape, and has an `Item` for each *row* (example): the
-utterances to join, the silences between them, and a speed and tempo. *Learners* are data-parallel
-replicas, *alternatives* are n-best hypotheses for label smoothing, and *targets* are the tied HMM
-states of frames.
+A `PlannedBatch` names a bucket, and has an `Item` for each row: the utterances to join, the
+silences between them, and a speed and tempo. *Alternatives* are n-best hypotheses for label
+smoothing, and *targets* are the tied HMM states of frames.
 
 References:
     T. Ko et al., "Audio Augmentation for Speech Recognition", 2015.

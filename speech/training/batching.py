@@ -2,9 +2,7 @@
 
 `bucket_fitting` chooses the shapes, and `loader` plans and reads the batches.
 
-A *bucket* is a padded batch shape, and a *row* is one example of a batch. The *plan* lists each
-batch's recordings without loading them. A `Share` is the rows that this process reads. A *trunk* is
-a frozen pretrained encoder, whose output frames replace the waveforms.
+A trunk's output frames replace the waveforms.
 """
 
 import math

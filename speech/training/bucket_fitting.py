@@ -5,9 +5,8 @@ size is its duration or, if that is more, the time that a fast speaker needs for
 programming finds the cuts between sizes that pad least, for one bucket, for two, and so on. A
 bucket is as long and as wide as its rows need, so an outlier gets a shape of its own.
 
-A *row* is one example of a batch, and a `Bucket` is a batch shape: seconds, labels and batch size
-(`rows`). A *bin* is a narrow range of row sizes in a histogram; a bucket covers consecutive bins.
-*Filler* rows are repeats that complete a batch.
+A *bin* is a narrow range of row sizes in a histogram; a bucket covers consecutive bins. *Filler*
+rows are repeats that complete a batch.
 """
 
 import dataclasses

@@ -27,11 +27,6 @@ if asked for
     moments                [batch, 2, filters] float32, if the utterances have those of their sides
 
 and, with ``num_learners``, a leading axis that gives every learner its own shard of the rows.
-
-A *bucket* is a padded batch shape, and a *row* is one example of a batch. A *learner* is a
-data-parallel replica, and a `Share` is the rows that one process reads. The *plan* lists each
-batch's rows (`items`) without loading them. `moments` are the feature mean and variance of a
-*side*, one channel of a conversation.
 """
 
 import dataclasses

@@ -77,4 +77,35 @@ Convolutions:
     convolutions          convolves a packed kernel in integers
 
 The reader has a second job, speed on CPUs. With a `Planner`, it applies `cpu_rewrites`.
+
+Terms, beyond those of `quantization`:
+
+    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
+              plus static `offsets` for each axis, plus picks
+    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
+              position of a device
+    tracked   represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
+              these, instead of an array
+    floats    a view's float values; None if the weight is quantized
+    like      an abstract value (shape, dtype and sharding) that an array must match
+    use       one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
+              convolution, and names its stack, input and output axes
+    product   a matmul, ragged matmul or convolution
+    rounding  of a product, the pair (input quantizer, its clips); to round is to quantize
+    numbers   `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
+              training
+    group     32 consecutive inputs (`GROUP`); the input axis is padded to whole groups
+    balance   to rescale, before the rotation, the inputs whose weights are tiny
+    program   a function traced to a jaxpr, whose first arguments are the named parameters
+    notes     the pytree in which the callback `watch` accumulates what it sees at each use
+    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
+    chooses   `chooses_weights` marks a quantizer that skips all but large matrices and embedding
+              tables, and learns no clips
+    buffer    a parameter that is a constant, such as a mask or a sinusoidal table
+    router    the small matrix whose scores choose the experts of a mixture of experts
+    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
+              merging replaces W by W + s A B
+
+A reference is a plain JAX implementation that is marked as equivalent to a kernel or to a custom
+derivative.
 """

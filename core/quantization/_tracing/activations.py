@@ -1,22 +1,7 @@
 """Quantizers and clipping thresholds for the activations that multiply a jaxpr's weights.
 
-A "site" is the named place where a weight's input is quantized, such as "dense/input". "Clips" are
-clipping thresholds.
-
-Terms:
-
-    policy   the user's rules, which assign quantizers to weights and activations by path
-    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-             static `offsets` for each axis, plus picks
-    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
-             ``[..., in, out]``
-    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-             convolution, and names its stack, input and output axes
-    stored   a quantized weight with its metadata, as a `Stored`
-    notes    the pytree in which the callback `watch` accumulates what it sees at each use of a
-             weight
-    shared   the site name that the weights of one layer have in common; each also has a unique one
-    layered  stacked layers in one parameter, of which each matmul uses some
+A layered weight stacks several layers in one parameter, of which each matmul uses some. The weights
+of one layer have a shared site name, and each also has a unique one.
 """
 
 import collections

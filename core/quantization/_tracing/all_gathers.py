@@ -7,14 +7,6 @@ devices.
 If the `jax.shard_map` lies within the quantized function, `shards` makes that view. If it lies
 around the function, the parameters are shards already: `find_specs` then tells from their gathers
 how they were split, and `gather` fetches each full weight for its quantization.
-
-Terms:
-
-    view    a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-            static `offsets` for each axis, plus picks
-    pick    a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-            position of a device
-    survey  the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -2,23 +2,9 @@
 
 Terms:
 
-    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    use       one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-              convolution, and names its stack, input and output axes
-    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-              plus static `offsets` for each axis, plus picks
-    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-              position of a device
-    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-              shape ``[..., in, out]``
-    edition   the quantization rules of one release, which models trained under it keep
-    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
-              outliers
-    product   a matmul, ragged matmul or convolution
-    buffer    a parameter that is a constant, such as a mask or a sinusoidal table
-    frozen    passed through `stop_gradient`
-    Gram      the matrix X^T X of a weight's inputs X, which GPTQ needs
-    section   one diagonal block of a Gram matrix that is too large to keep in full
+    frozen   passed through `stop_gradient`
+    Gram     the matrix X^T X of a weight's inputs X, which GPTQ needs
+    section  one diagonal block of a Gram matrix that is too large to keep in full
 """
 
 import dataclasses

@@ -8,13 +8,7 @@ deployed.
 A weight that is only scaled, or only masked, is not followed: in the deployed model, it would not
 be multiplied as it stands.
 
-Terms:
-
-    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
-              outliers
-    tracked   represented by a `WeightView` instead of an array; its `dropout` is the last stage
-              passed: None, SCALED or MASKED
+A tracked weight's `dropout` is the last stage that it has passed: None, SCALED or MASKED.
 
 References:
     L. Wan et al., "Regularization of Neural Networks using DropConnect", 2013.

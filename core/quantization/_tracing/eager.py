@@ -3,18 +3,8 @@
 Only weights are tracers. An operation that takes one becomes a jaxpr of its own, for the reader;
 all other operations run at once, as they would without quantization.
 
-Terms:
-
-    reader     `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its
-               uses
-    tracked    represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
-               these, instead of an array
-    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-               plus static `offsets` for each axis, plus picks
-    like       an abstract value (shape, dtype and sharding) that an array must match
-    evaluator  the object that runs these small jaxprs with the reader
-    recording  a log of all operations of an eager call, which is searched for LoRA adapters and for
-               the routers of experts
+The evaluator is the object that runs these small jaxprs with the reader. The recording is a log of
+all operations of an eager call, which is searched for LoRA adapters and for the routers of experts.
 """
 
 import contextlib

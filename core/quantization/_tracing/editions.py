@@ -5,16 +5,8 @@ that changes. A training checkpoint records neither its release nor its program,
 converted: the argument `release` selects its rules instead. A packed weight carries its edition.
 These editions exist for stored models alone.
 
-Terms:
-
-    router    the small matrix whose scores choose the experts of a mixture of experts
-    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
-              outliers
-    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-              merging replaces W by W + s A B
-    packed    converted to the compact form for deployment
-    followed  still recognized as a weight after an operation, and so quantized
-    `q4_0`    the 4-bit format of llama.cpp
+A weight is followed if it is still recognized after an operation, and so quantized. `q4_0` is the
+4-bit format of llama.cpp.
 """
 
 import enum

@@ -1,13 +1,7 @@
 """Layouts, which arrange a parameter as matrices ``[..., in, out]`` and locate views in them.
 
-Terms:
-
-    view   a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-           static `offsets` for each axis, plus picks
-    pick   a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-           position of a device
-    stack  the leading axes, which index the matrices, such as layers or experts
-    role   whether an axis belongs to the stack, the inputs (rows) or the outputs (columns)
+The stack axes index the matrices, such as layers or experts. A matrix's rows are its inputs, and
+its columns are its outputs.
 """
 
 import dataclasses

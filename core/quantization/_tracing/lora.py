@@ -10,12 +10,7 @@ gives x Q(W + s A B) + s (dropout(x) - x) A B, which without dropout is the depl
 Q quantizes a weight. W is the base weight, the factors A and B are called `down` and `up`, and the
 "branch" is the model's computation of s (x A) B.
 
-Terms:
-
-    stored  a quantized weight with its metadata, as a `Stored`
-    layout  the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
-            ``[..., in, out]``
-    served  deployed for inference, where dropout is off
+A model is served when it is deployed for inference, where dropout is off.
 
 References:
     E. Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", 2021, arXiv:2106.09685.

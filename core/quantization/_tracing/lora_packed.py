@@ -4,16 +4,6 @@ A merged weight holds W + s A B, and its matrix B is zero. A call that switches 
 scales it otherwise or uses another one would silently get the adapted outputs. So a merged weight
 names its adapter, and each call is searched for it. Parameters without B are those of a model that
 has no adapter, which is what merging is for.
-
-Terms:
-
-    adapter  a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-             merging replaces W by W + s A B
-    reader   `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-             static `offsets` for each axis, plus picks
-    survey   the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    packed   quantized for deployment, as a `Stored`
 """
 
 import dataclasses

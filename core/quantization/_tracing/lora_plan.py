@@ -10,12 +10,6 @@ or a warning.
 
 Terms:
 
-    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-              merging replaces W by W + s A B
-    policy    the user's rules, which assign quantizers to weights and activations by path
-    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
-    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    edition   the quantization rules of one release, which models trained under it keep
     branch    a part of a jaxpr whose data flow looks like an adapter, found by a looser search than
               the survey's
     gated     of a branch: data scales or masks one of its terms, as for one of several experts;

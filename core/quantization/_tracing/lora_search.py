@@ -11,15 +11,6 @@ replaces W by W + s A B.
 
 Terms:
 
-    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    tracked   represented by a `WeightView` (a weight's name and view) or a `Concatenation` of
-              these, instead of an array
-    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-              plus static `offsets` for each axis, plus picks
-    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-              position of a device
-    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-              shape ``[..., in, out]``
     origin    the matmul, weight or other array that a term was derived from
     moves     the reshapes, transposes and casts applied to an origin
     branch    the adapter's term of a sum, beside the base term x W or W

@@ -1,18 +1,4 @@
-"""The values that `Reader` passes in place of arrays, from a parameter to its matmul.
-
-Terms:
-
-    reader       `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its
-                 uses
-    view         a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-                 plus static `offsets` for each axis, plus picks
-    pick         a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or
-                 the position of a device
-    stored       a quantized weight with its metadata, as a `Stored`
-    like         an abstract value (shape, dtype and sharding) that an array must match
-    floats       a view's float values; None if the weight is quantized
-    DropConnect  dropout of weights, which first scales a weight and then masks it
-"""
+"""The values that `Reader` passes in place of arrays, from a parameter to its matmul."""
 
 import dataclasses
 import enum

@@ -5,27 +5,8 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 `pack_model` keep to that. If it saw only a shard, the full weight is quantized as its shards were.
 The shards of training overrule those of earlier calls, such as an evaluation on one device.
 
-Terms:
-
-    policy    the user's rules, which assign quantizers to weights and activations by path
-    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
-    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-              shape ``[..., in, out]``
-    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    edition   the quantization rules of one release, which models trained under it keep
-    site      the named place where a weight's input is quantized, such as "dense/input"
-    clips     clipping thresholds, which calibration sets and training may learn
-    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
-              outliers
-    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-              merging replaces W by W + s A B
-    chooses   `chooses_weights` marks a quantizer that skips all but large matrices and embedding
-              tables, and learns no clipping thresholds
-    decision  a recipe; a `Grid`, the fixed levels of a packed weight that is fine-tuned; or a
-              string with the reason to stay in float
-    packing   converting the trained weights to their compact form for deployment
-    kind      a value, such as the module class, that is equal for models with the same code; such
-              models share their decisions through a process-wide registry
+A model's kind is a value, such as the module class, that is equal for models with the same code.
+Such models share their decisions through a process-wide registry.
 """
 
 import dataclasses

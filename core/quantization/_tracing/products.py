@@ -5,24 +5,7 @@ matrices of a stacked weight each have their own.
 
 Terms:
 
-    product    a matmul, ragged matmul or convolution
-    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-               plus static `offsets` for each axis, plus picks
-    pick       a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-               position of a device
-    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-               shape ``[..., in, out]``
-    use        one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-               convolution, and names its stack, input and output axes
-    stored     a quantized weight with its metadata, as a `Stored`
-    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
-    clips      clipping thresholds, which calibration sets and training may learn
-    rounding   the pair (input quantizer, its clipping thresholds) of one matmul
-    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
-    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
-               training
-    edition    the quantization rules of one release, which models trained under it keep
-    fills      the picks that flag the elements of an out-of-bounds gather, with its fill value
+    fills  the picks that flag the elements of an out-of-bounds gather, with its fill value
 """
 
 import dataclasses

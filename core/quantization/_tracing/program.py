@@ -1,20 +1,6 @@
 """A function of named parameters, traced to a jaxpr, which `Reader` evaluates.
 
-Terms:
-
-    reader   `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-             static `offsets` for each axis, plus picks
-    stored   a quantized weight with its metadata, as a `Stored`
-    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-             convolution, and names its stack, input and output axes
-    survey   the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    edition  the quantization rules of one release, which models trained under it keep
-    notes    the pytree in which the callback `watch` accumulates what it sees at each use of a
-             weight
-    adapter  a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-             merging replaces W by W + s A B
-    spec     the `PartitionSpec` of a parameter that is one device's shard of a full weight
+A spec is the `PartitionSpec` of a parameter that is one device's shard of a full weight.
 """
 
 import collections

@@ -2,23 +2,6 @@
 
 Terms:
 
-    policy     the user's rules, which assign quantizers to weights and activations by path
-    recipe     how one weight is quantized: its quantizer, its layout and its input quantizer
-    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-               shape ``[..., in, out]``
-    use        one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-               convolution, and names its stack, input and output axes
-    survey     the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    edition    the quantization rules of one release, which models trained under it keep
-    site       the named place where a weight's input is quantized, such as "dense/input"
-    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
-               outliers
-    balance    to rescale, before the rotation, the inputs whose weights are tiny
-    chooses    `chooses_weights` marks a quantizer that skips all but large matrices and embedding
-               tables, and learns no clipping thresholds
-    router     the small matrix whose scores choose the experts of a mixture of experts
-    adapter    a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-               merging replaces W by W + s A B
     named      matched by a rule of its own, and not only by the policy's catch-all pattern
     candidate  a parameter that suits quantization, with its layout
     gain       an elementwise scale, as of a normalization layer

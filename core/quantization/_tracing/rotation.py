@@ -4,23 +4,7 @@ The rotation gives all inputs of a block the same error, so it would turn the ze
 pruned matrix into small weights. Hence a matrix is not rotated while at least a twentieth of its
 weights are zero. Every call counts them anew, so the result depends on the current weights alone.
 
-Terms:
-
-    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
-               outliers
-    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
-    stored     a quantized weight with its metadata, as a `Stored`
-    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
-    steps      integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
-               quantizer (that of the `low_bits` policy)
-    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
-               training
-    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-               shape ``[..., in, out]``
-    taps       the spatial positions of a convolution kernel
-    edition    the quantization rules of one release, which models trained under it keep
-    balance    to rescale, before the rotation, the inputs whose weights are tiny
-    group      32 consecutive inputs (`GROUP`); the input axis is padded to whole groups
+Taps are the spatial positions of a convolution kernel.
 """
 
 import dataclasses

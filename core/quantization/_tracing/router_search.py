@@ -4,7 +4,7 @@ Each array is described by a `_Flow`, four sets of parameter names: the matrices
 is computed (`weights`), those whose matmul outputs it depends on through no further matmul
 (`scores`), those among whose outputs a selection was made (`choices`), and all that it depends on
 (`ancestors`). A "gate" is an array that holds only a choice and its scores, and to "gate" is to
-index, mask or scale by one. An "edition" is the quantization rules of one release.
+index, mask or scale by one.
 """
 
 import collections

@@ -1,20 +1,6 @@
 """Quantization under explicit sharding, which rejects the reshapes that packing needs.
 
 These functions run such code under ``auto_axes``, and state the sharding of its result.
-
-Terms:
-
-    stored     a quantized weight with its metadata, as a `Stored`
-    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
-    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-               shape ``[..., in, out]``
-    view       a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-               plus static `offsets` for each axis, plus picks
-    pick       a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-               position of a device
-    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
-    like       an abstract value (shape, dtype and sharding) that an array must match
-    role       whether an axis belongs to the stack, the inputs or the outputs of the matrices
 """
 
 import dataclasses

@@ -1,7 +1,5 @@
 """A quantized weight: its matmuls, and the dequantized values of any view of it.
 
-"Codes" are the quantized integer values, and "clips" are learned clipping thresholds.
-
 With smoothing factors s and a block-diagonal Hadamard matrix H, the codes are in another basis,
 
     W = diag(s) H (codes * scale),      x W = ((x * s) H) (codes * scale),
@@ -11,22 +9,9 @@ identity; see `rotation`.
 
 Terms:
 
-    view      a rearranged or sliced parameter, as indices into its flattened elements: `start`,
-              plus static `offsets` for each axis, plus picks
-    pick      a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-              position of a device
-    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-              shape ``[..., in, out]``
-    numbers   `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
-              training
-    steps     integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
-              quantizer (that of the `low_bits` policy)
-    edition   the quantization rules of one release, which models trained under it keep
-    rounding  the pair (input quantizer, its clipping thresholds) of one matmul
-    packed    held as `PackedCodes`, the bit-packed form that the native kernels read
-    rows      of a weight, its inputs; of activations, examples or tokens
-    columns   of a weight, its outputs, or the embeddings of a table
-    mark      the name scope that labels a matmul with its bit widths, for `audit`
+    rows     of a weight, its inputs; of activations, examples or tokens
+    columns  of a weight, its outputs, or the embeddings of a table
+    mark     the name scope that labels a matmul with its bit widths, for `audit`
 """
 
 import dataclasses

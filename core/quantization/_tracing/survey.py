@@ -1,18 +1,6 @@
 """Records how a jaxpr uses its parameters, while `Reader` evaluates it abstractly.
 
-Terms:
-
-    reader   `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-             static `offsets` for each axis, plus picks
-    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-             convolution, and names its stack, input and output axes
-    edition  the quantization rules of one release, which models trained under it keep
-    adapter  a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-             merging replaces W by W + s A B
-    router   the small matrix whose scores choose the experts of a mixture of experts
-    rows     the result of a lookup in an embedding table
-    buffer   a parameter that is a constant, such as a mask, and so stays in float
+Rows are the result of a lookup in an embedding table.
 """
 
 import dataclasses

@@ -11,19 +11,8 @@ values:
 Each shard finds the factors of its inputs, and whether it is rotated, from its own weights. If
 shards of the outputs disagree on these, they are packed as a stack too.
 
-Terms:
-
-    recipe   how one weight is quantized: its quantizer, its layout and its input quantizer
-    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
-             ``[..., in, out]``
-    clips    clipping thresholds, which calibration sets and training may learn
-    balance  to rescale, before the rotation, the inputs whose weights are tiny
-    edition  the quantization rules of one release, which models trained under it keep
-    chooses  `chooses_weights` marks a quantizer that skips all but large matrices and embedding
-             tables, and learns no clipping thresholds
-    whole    the shape of the full, unsharded weight
-    parts    `independent_parts`, the unit that a quantizer treats independently of the others, such
-             as "matrix", "channel" or "group"
+`whole` is the shape of the full, unsharded weight. `independent_parts` is the unit that a quantizer
+treats independently of the others, such as "matrix", "channel" or "group".
 """
 
 import dataclasses

@@ -1,30 +1,4 @@
-"""One traced call of a model, with the decision of how to quantize each of its weights.
-
-Terms:
-
-    reader    `Reader`, the jaxpr interpreter that tracks each weight from its parameter to its uses
-    program   a function traced to a jaxpr, whose first arguments are the named parameters
-    policy    the user's rules, which assign quantizers to weights and activations by path
-    plan      a policy, with the decision made so far for each weight: a recipe, or a string with
-              the reason to stay in float
-    recipe    how one weight is quantized: its quantizer, its layout and its input quantizer
-    stored    a quantized weight with its metadata, as a `Stored`
-    layout    the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-              shape ``[..., in, out]``
-    use       one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-              convolution, and names its stack, input and output axes
-    survey    the record, from an abstract evaluation of a jaxpr, of how it uses each parameter
-    edition   the quantization rules of one release, which models trained under it keep
-    site      the named place where a weight's input is quantized, such as "dense/input"
-    clips     clipping thresholds, which calibration sets and training may learn
-    rotation  a blockwise Hadamard transform of the input axis before quantization, which spreads
-              outliers
-    adapter   a LoRA update s A B of a base weight W; its factors are A (`down`) and B (`up`), and
-              merging replaces W by W + s A B
-    chooses   `chooses_weights` marks a quantizer that skips all but large matrices and embedding
-              tables, and learns no clipping thresholds
-    round     to quantize
-"""
+"""One traced call of a model, with the decision of how to quantize each of its weights."""
 
 import contextlib
 import dataclasses

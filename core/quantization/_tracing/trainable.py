@@ -6,24 +6,7 @@ optimizer may change. Its static part is one of two ways to quantize them:
     Recipe    by a quantizer of a policy, whose scales follow the weight or are learned
     Grid      to the levels of a weight that was quantized already, so that it starts at its values
 
-Terms:
-
-    stored     a quantized weight with its metadata, as a `Stored`
-    codes      quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
-    clips      clipping thresholds, which calibration sets and training may learn
-    layout     the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their
-               shape ``[..., in, out]``
-    smoothing  factors ``[..., in]`` that multiply a weight's inputs and divide its rows
-    rotation   a blockwise Hadamard transform of the input axis before quantization, which spreads
-               outliers
-    steps      integer multipliers of the scale, one for each group of 32 inputs, in a `Stepped`
-               quantizer (that of the `low_bits` policy)
-    numbers    `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
-               training
-    edition    the quantization rules of one release, which models trained under it keep
-    gains      learned logarithms of factors on a `Grid`'s scales and smoothing; zero changes
-               nothing
-    packed     bit-packed for the native kernels; such codes carry no gradients
+Gains are learned logarithms of factors on a `Grid`'s scales and smoothing; zero changes nothing.
 """
 
 import dataclasses

@@ -1,24 +1,4 @@
-"""Quantizes a parameter to a `Stored` weight, in the layout that its uses need.
-
-Terms:
-
-    stored   a quantized weight with its metadata, as a `Stored`
-    codes    quantized integer values; a `Quantized` holds them as `codes`, with their `scale`
-    clips    clipping thresholds, which calibration sets and training may learn
-    layout   the arrangement of a parameter as a stack of matrices; `Layout.matrices` is their shape
-             ``[..., in, out]``
-    use      one place where a jaxpr reads a weight; `Use.axes` is set only for a matmul or
-             convolution, and names its stack, input and output axes
-    view     a rearranged or sliced parameter, as indices into its flattened elements: `start`, plus
-             static `offsets` for each axis, plus picks
-    pick     a dynamic index of a view, such as the layer of a scan, the tokens of a lookup or the
-             position of a device
-    numbers  `Stored.numbers`, a dequantized copy that carries a packed weight's gradients in
-             training
-    round    to quantize
-    blocks   a quantizer's granularity: the elements that share a scale
-    packed   bit-packed for the native kernels
-"""
+"""Quantizes a parameter to a `Stored` weight, in the layout that its uses need."""
 
 import dataclasses
 import functools

@@ -1,7 +1,7 @@
 """Model size: the bytes of every tensor of a quantized tree, against float32.
 
-"Codes" are quantized integer values. A `Quantized` tensor holds codes and their float scales;
-`max_abs_code` bounds the magnitude of its codes.
+A `Quantized` tensor holds codes and their float scales; `max_abs_code` bounds the magnitude of its
+codes.
 """
 
 import functools

@@ -3,12 +3,9 @@
 A safetensors file with a checksum. For each quantized weight it records the shape and dtype of the
 original parameter and the input quantizer; other parameters keep their dtype.
 
-"Codes" are quantized integer values, and "clips" are clipping thresholds. A `Stored` weight is a
-packed weight with its metadata. Its `activation` is the quantizer of its input, and its `site` is
-the key of that quantizer's thresholds in `clips`. Its "edition" names the release whose
-quantization rules it follows. `is_weight` tests for any quantized weight, and `as_stored` converts
-one to `Stored`. "Notes" are JSON metadata. The "first format" is the oldest file format, which is
-only read.
+A `Stored` weight's `activation` is the quantizer of its input, and its `site` is the key of that
+quantizer's thresholds in `clips`. `as_stored` converts any quantized weight to a `Stored`. "Notes"
+are JSON metadata. The "first format" is the oldest file format, which is only read.
 """
 
 import dataclasses

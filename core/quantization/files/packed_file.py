@@ -4,9 +4,9 @@
 else in the file; files of releases up to 0.2.0 have none. safetensors limits a header to 100 MB, so
 a very long entry is stored as the tensor ``__header__/NAME``, compressed. Readers move it back.
 
-"Codes" are quantized integer values. `Tensors` are the arrays of a safetensors file, by name. A
-`Table` has the storage bit width ("width") and shape of each quantized tensor. In error messages,
-`kind` names what the file should hold, and `remedy` is advice to the user.
+`Tensors` are the arrays of a safetensors file, by name. A `Table` has the storage bit width
+("width") and shape of each quantized tensor. In error messages, `kind` names what the file should
+hold, and `remedy` is advice to the user.
 """
 
 import contextlib

@@ -7,9 +7,8 @@ table,
 
     {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
 
-"Codes" are quantized integer values, and "clips" are clipping thresholds. "bits" is the bit width
-of the quantizer, "width" the bit width in the file, and "max_abs_code" the largest possible
-magnitude of a code.
+"bits" is the bit width of the quantizer, "width" the bit width in the file, and "max_abs_code" the
+largest possible magnitude of a code.
 """
 
 import json

@@ -12,7 +12,6 @@ code. Weights need only their codes and scales; activations with such a quantize
 The header also names the policy. Files up to release 0.11.0 have only that name. An edited policy
 is called "custom", so those releases refuse its file.
 
-"Codes" are quantized integer values. A policy is a list of (path pattern, quantizer) rules.
 "shares_codes" says whether an LSTM passes its quantized hidden states on to the next LSTM.
 """
 

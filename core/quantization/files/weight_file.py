@@ -16,11 +16,8 @@ lines. Version 3 stores ".codes" and ".steps" instead, and loading rebuilds the 
 with such a weight get version 3, because a reader of version 2 would ignore the steps. For the same
 reason, only files with ".is_rotated" get version 4.
 
-"Codes" are quantized integer values, and "clips" are clipping thresholds. A `Stored` weight is a
-packed weight with its metadata; its `site` is the key of its input's thresholds, and its `edition`
-names the release whose quantization rules it follows. "Lines" are the 64-byte rows of
-`PackedCodes`. "Steps" are integer multipliers of the codes, one per group of 32 inputs. "Smoothing"
-is a factor per input. A block is the set of codes that share a scale.
+A `Stored` weight's `site` is the key of its input's thresholds. "Lines" are the 64-byte rows of
+`PackedCodes`.
 """
 
 import dataclasses

@@ -4,8 +4,7 @@ The papers' speech and image models quantize their activations themselves (see `
 multiply weights that are floats or codes. A `LayerPolicy` says so by its type, which
 ``dataclasses.replace`` keeps: `quantize` does not trace such a model under an edited copy either.
 
-"Codes" are quantized integer values. A rule is a (path pattern, quantizer or None) pair. A "site"
-is a named activation of a layer, such as "input". A "traced" policy is one that `quantize` applies
+A rule is a (path pattern, quantizer or None) pair. A "traced" policy is one that `quantize` applies
 to an unmodified model, by rewriting its jaxpr.
 """
 

@@ -8,9 +8,8 @@ would choose. A layer is any object with the methods of `Layer`, such as a flax 
 A network's variables are its "params" and, with a policy, its "clips": those of the sites by layer,
 those of weights under "weights". A weight that was unpacked has its scale there (`stored_scales`).
 
-"Codes" are quantized integer values, and "clips" are clipping thresholds. Of the models, `survey`
-is the method that runs every layer once. "Deployed" variables have their weights as int8 codes, for
-inference.
+Of the models, `survey` is the method that runs every layer once. "Deployed" variables have their
+weights as int8 codes, for inference.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,10 +1,6 @@
 """Recognizes Linen, NNX and Equinox modules, without importing a library that is not in use.
 
-A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. A
-`Trainable` wraps a float weight together with its clipping thresholds ("clips") and its "rounding",
-the rule by which it is quantized, so that it can be packed without the model. `is_weight` and
-`has_weights` test for quantized weights, not for plain float arrays. A `Library` is the adapter for
-NNX or for Equinox: `nnx_modules` or `equinox_modules`.
+A `Library` is the adapter for NNX or for Equinox: `nnx_modules` or `equinox_modules`.
 """
 
 import dataclasses

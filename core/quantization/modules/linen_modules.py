@@ -1,10 +1,9 @@
 """Quantized Linen modules: subclasses whose `apply` runs the float module's, quantized.
 
-A "plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. "Clips" are
-learned clipping thresholds, stored among the parameters; `linen_variables.split` separates them
-from the float variables. `run_call` runs a function with the given weights quantized, and `Effects`
-tracks its changes to Python objects. In `_Overrides`, `self` is the quantized module, and
-`in_float(self)` the user's original.
+The clips are stored among the parameters; `linen_variables.split` separates them from the float
+variables. `run_call` runs a function with the given weights quantized, and `Effects` tracks its
+changes to Python objects. In `_Overrides`, `self` is the quantized module, and `in_float(self)` the
+user's original.
 """
 
 import copy

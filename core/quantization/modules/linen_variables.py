@@ -3,9 +3,7 @@
 The clip ``input_clip_low`` of ``kernel`` is the parameter ``kernel_input_clip_low``. Paths begin
 with "params", and leave out the box in which flax may keep an array with its axis names.
 
-A "clip" is a learned clipping threshold. A "plan" (`Plan`) records, by path, whether and how each
-weight of a model is quantized. A `Parameter` is a float weight together with its plan, path and
-clips. `is_weight` tests for a weight that is already quantized.
+A `Parameter` is a float weight together with its plan, path and clips.
 """
 
 import re

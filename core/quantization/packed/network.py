@@ -1,11 +1,10 @@
 """A deployed network and its file, after post-training or quantization-aware training.
 
-"Deployed" means ready for inference with packed weights. A packed weight (`Stored`) holds quantized
-values ("codes") and scales; a `StoredInFormat` is one in another runtime's format. `is_weight`
-tests for any quantized weight, packed or trainable. A `ModuleFunction` is an NNX or Equinox module
-as a function of its arrays. `Traced` traces a call to a jaxpr, and evaluates it with integer
-matmuls; `run_call` can do so operation by operation. `NEEDS_VALUES` are JAX's errors for Python
-code that reads a traced value.
+"Deployed" means ready for inference with packed weights. A `StoredInFormat` is a packed weight in
+another runtime's format. A `ModuleFunction` is an NNX or Equinox module as a function of its
+arrays. `Traced` traces a call to a jaxpr, and evaluates it with integer matmuls; `run_call` can do
+so operation by operation. `NEEDS_VALUES` are JAX's errors for Python code that reads a traced
+value.
 """
 
 import dataclasses

@@ -3,9 +3,8 @@
 Its variables are those of `sites.deploy_variables`, which recognizers store too. The file is one of
 `files.packing`, whose header describes the policy (`files.policy_description`).
 
-"Codes" are quantized integer values, and "clips" are clipping thresholds. The packed variables are
-"params", with int8 codes for the weights, and "clips", with the thresholds of the activations
-("sites").
+The packed variables are "params", with int8 codes for the weights, and "clips", with the thresholds
+of the activations ("sites").
 """
 
 import dataclasses

@@ -1,11 +1,7 @@
 """Packs the float weights that an optimizer has trained.
 
-A packed weight (`Stored`) holds quantized values ("codes") and scales. A `Trainable` wraps a float
-weight with its clipping thresholds ("clips") and its "rounding", the rule by which it is quantized:
-a policy's quantizer, or the fixed levels (`Grid`) of a packed weight, times learned factors
-("gains"). `is_weight` and `has_weights` test for quantized weights, not for plain float arrays. A
-"plan" (`Plan`) records, by path, whether and how each weight of a model is quantized. An "edition"
-is the set of quantization rules of a release. A `ModuleFunction` is an NNX or Equinox module as a
+A `Trainable` is quantized by a policy's quantizer, or on the fixed levels (`Grid`) of a packed
+weight, times learned factors ("gains"). A `ModuleFunction` is an NNX or Equinox module as a
 function of its arrays.
 """
 

@@ -4,7 +4,6 @@ To add a family, write a module with its `Family`, and list that in `FAMILIES`. 
 inside its functions: the bundled models must start without JAX.
 
 A *family* is a kind of model (hybrid, Parakeet, Whisper, transducer) with its loader and options.
-An `Engine` is a loaded recognizer with its search.
 """
 
 from pathlib import Path

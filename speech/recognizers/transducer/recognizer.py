@@ -4,9 +4,7 @@ A packed recognizer is one safetensors file: the parameters in half precision or
 (see `packing`), and in the header the configuration and the vocabulary as JSON.  It is a tenth of
 a training checkpoint or less and holds no code.
 
-*Codes* are quantized integers, and *clips* are clipping thresholds. A *policy* chooses the
-quantizer of each weight and activation: it is *named*, like "int4_bac", or an *edited* copy of a
-named one. A *trunk* is a frozen pretrained encoder that computes the transducer's features.
+A policy is *named*, like "int4_bac", or an *edited* copy of a named one.
 """
 
 import json

@@ -4,8 +4,7 @@ Log-mel energies, normalized by the moments of the recording, of its conversatio
 frames so far, perhaps with deltas and double deltas, and stacked.  See `speech.features` and
 `running_moments` for the formulas and their sources.
 
-*Moments* are the mean and variance of each mel filter, and a *side* is one channel of a
-conversation. *Running* normalization uses only the frames so far, and so allows streaming.
+*Running* normalization uses only the frames so far, and so allows streaming.
 """
 
 import os

@@ -1,10 +1,8 @@
 """A transducer that searches on the host, for whole recordings or streams.
 
-The *manifest* is the dictionary of a model's settings, and the *front end* its feature extractor. A
-*side* is one channel of a conversation; its *moments* are the mean and variance of its features, by
-which some models normalize. The score of the *external* language model is added, and that of the
-*source* model, trained on the recognizer's transcripts, is subtracted (density ratio). `E` is the
-size of an encoder vector.
+The *manifest* is the dictionary of a model's settings, and the *front end* its feature extractor.
+The score of the *external* language model is added, and that of the *source* model, trained on the
+recognizer's transcripts, is subtracted (density ratio). `E` is the size of an encoder vector.
 """
 
 import itertools
