@@ -124,7 +124,7 @@ def _read_rows(path: Path, model: str, split: str) -> list[tuple[Any, dict[str, 
             rows.append((manifest_file.make_row(path, number, columns, "any"), columns))
         except ValueError as error:
             raise ValueError(f"{path}, line {number}: {error}") from None
-    manifest_file.tell_untranscribed(path, untranscribed)
+    manifest_file.report_untranscribed(path, untranscribed)
     has_splits = any(row.split for row, _ in rows)
     splits = [row.split if has_splits else "test" for row, _ in rows]
     if record := held_out.read_record(model) or held_out.recover_record(model, str(path)):

@@ -32,7 +32,7 @@ def parse_search[Parsed: SearchOptions](
     return with_defaults if with_defaults.beam > 1 else parsed
 
 
-def _tell_defaults(name: str, *, of_parakeet: object = None) -> Any:
+def _describe_defaults(name: str, *, of_parakeet: object = None) -> Any:
     """Makes the help of an option name the default of each family that takes it."""
     defaults = {
         "transducers": getattr(SearchOptions, name),
@@ -65,13 +65,15 @@ class ModelOptions(SearchOptions, _ParakeetOnly, WhisperOptions, BiasOptions):
 
     beam: Annotated[int, _BEAMS] = SearchOptions.beam
     """Beam width. 1 is greedy decoding, and 4 to 16 is typical. Wider beams are slower."""
-    language_weight: Annotated[float, _tell_defaults("language_weight")] = (
+    language_weight: Annotated[float, _describe_defaults("language_weight")] = (
         SearchOptions.language_weight
     )
     """Weight of the language model's log probability."""
-    source_weight: Annotated[float, _tell_defaults("source_weight")] = SearchOptions.source_weight
+    source_weight: Annotated[float, _describe_defaults("source_weight")] = (
+        SearchOptions.source_weight
+    )
     """Weight of the source language model's log probability."""
-    length_reward: Annotated[float, _tell_defaults("length_reward", of_parakeet=_REWARDS)] = (
+    length_reward: Annotated[float, _describe_defaults("length_reward", of_parakeet=_REWARDS)] = (
         SearchOptions.length_reward
     )
     """Score bonus per character or token, to offset the language model's preference for short

@@ -125,7 +125,7 @@ def main(words: list[str]) -> int:
         most_suspect = [review.texts[row] for row in rows]
         _show(review, suspicions, suspects.find_opposing(model, train, most_suspect))
     _show_conflicts(review, label_review.find_conflicts(review.texts), arguments.number)
-    _tell_verdict(verdict, words_only=arguments.words_only)
+    _print_verdict(verdict, words_only=arguments.words_only)
     if arguments.output is not None:
         relabeled = label_review.choose_relabeled(verdict, arguments.relabel, arguments.folds)
         if arguments.relabel:
@@ -138,7 +138,7 @@ def main(words: list[str]) -> int:
     return 0
 
 
-def _tell_verdict(verdict: "Verdict", *, words_only: bool) -> None:
+def _print_verdict(verdict: "Verdict", *, words_only: bool) -> None:
     """Tells how good the judges are, and then how many labels are wrong, or what would help."""
     from ..language.texts.column_choice import SEPARATOR
 

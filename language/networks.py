@@ -29,7 +29,7 @@ from jax.typing import DTypeLike
 
 from ..core.layers.attention import attend
 from ..core.layers.mixed_precision import add_bias, cast
-from ..core.quantization.tensor import product_of_numbers
+from ..core.quantization.tensor import dequantized_matmul
 from .config import EncoderConfig
 
 EPSILON = 1e-12  # of layer normalization, as in BERT
@@ -54,7 +54,7 @@ class Dense(nn.Module):
         kernel = self.param("kernel", nn.initializers.lecun_normal(), (x.shape[-1], self.size))
         bias = self.param("bias", nn.initializers.zeros, (self.size,))
         self.sow("inputs", "x", x)
-        outputs = product_of_numbers(cast(x, self.dtype), cast(kernel, self.dtype))
+        outputs = dequantized_matmul(cast(x, self.dtype), cast(kernel, self.dtype))
         outputs = add_bias(outputs, bias, self.dtype)
         if self.has_variable("taps", "y"):
             outputs = outputs + self.get_variable("taps", "y")

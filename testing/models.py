@@ -11,7 +11,7 @@ import jax
 
 from ..core.jax_tools.trees import join, named_leaves
 from ..core.quantization._tracing.plan import find_matrices
-from ..core.quantization._tracing.stored import Stored, all_numbers, is_stored
+from ..core.quantization._tracing.stored import Stored, dequantize_all, is_stored
 from ..core.quantization._tracing.traced import is_weight
 from ..core.quantization._tracing.trainable import is_trainable
 from ..core.quantization.modules import equinox_modules, linen_variables
@@ -205,7 +205,7 @@ def _find_merging_changes(quantized: Any, variables: Any) -> dict[str, jax.Array
 @jax.jit
 def _unpack(weight: Stored) -> jax.Array:
     assert weight.layout is not None
-    return weight.layout.restore(all_numbers(weight)).reshape(weight.shape).astype(weight.dtype)
+    return weight.layout.restore(dequantize_all(weight)).reshape(weight.shape).astype(weight.dtype)
 
 
 def _with_weights(plain: Any, variables: Any, weights: dict[str, jax.Array]) -> tuple[Any, Any]:

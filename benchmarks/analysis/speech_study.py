@@ -16,7 +16,7 @@ import numpy as np
 import optax
 
 from ...core.learners_config import CompressionConfig, LearnersConfig
-from ...core.quantization.tensor import product_of_numbers
+from ...core.quantization.tensor import dequantized_matmul
 from ...core.training import distribute, runner
 from ...core.training.numbered_batches import NumberedBatches
 from ...core.training.turns import in_turns
@@ -127,7 +127,7 @@ def _initialize(key: jax.Array, sizes: Sequence[int]) -> Layers:
 @jax.jit
 def _logits(layers: Layers, hidden: jax.Array) -> jax.Array:
     def dense(layer: dict[str, jax.Array], x: jax.Array) -> jax.Array:
-        return product_of_numbers(x, layer["kernel"]) + layer["bias"][None]
+        return dequantized_matmul(x, layer["kernel"]) + layer["bias"][None]
 
     x = jax.nn.standardize(hidden.astype(jnp.float32))
     for layer in layers[:-1]:

@@ -191,7 +191,7 @@ def _start(address: str, options: dict[str, Any]) -> Any:
         # Made in two steps, since only the node knows its processes, also if its start fails.
         node = node_class.__new__(node_class)
         if port := options.get(_LISTEN_PORT):
-            _tell_raylet(node, port)
+            _notify_raylet(node, port)
         try:
             node.__init__(parameters, head="gcs_address" not in options, shutdown_at_exit=False)
         except BaseException:
@@ -201,7 +201,7 @@ def _start(address: str, options: dict[str, Any]) -> Any:
     return node
 
 
-def _tell_raylet(node: Any, listen_port: int) -> None:
+def _notify_raylet(node: Any, listen_port: int) -> None:
     """Has a node write its agent's file of `_LISTEN_PORT`, which Ray tells the agent alone."""
     persist_port = importlib.import_module("ray._raylet").persist_port
     start_raylet = node.start_raylet

@@ -15,9 +15,9 @@ from jax.tree_util import Partial
 
 from ..kernels.attention import cpu, xla
 from ..kernels.choice import choose
-from ..quantization.tensor import product_of_numbers
+from ..quantization.tensor import dequantized_matmul
 
-_attend_in_xla = functools.partial(xla.attend, product_of_numbers)
+_attend_in_xla = functools.partial(xla.attend, dequantized_matmul)
 
 
 @functools.partial(jax.jit, static_argnames="heads_first")

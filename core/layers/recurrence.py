@@ -40,7 +40,7 @@ from ..kernels.lstm import batch_major, unrolled, xla
 from ..kernels.lstm.cell import Gates, LSTMState
 from ..kernels.matmul.layout import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
-from ..quantization.tensor import Quantized, Tensor, dequantize, matmul, product_of_numbers
+from ..quantization.tensor import Quantized, Tensor, dequantize, dequantized_matmul, matmul
 from .mixed_precision import cast, widen
 from .recurrent_quantization import kernel_weights, linearize_quantizer, suits_kernel
 
@@ -260,8 +260,8 @@ class _TimeMajor:
             jnp.swapaxes(weights, -1, -2).astype(dtype),
             dlast,
             (dhidden, derivatives, slope),
-            cpu=functools.partial(xla.backward, product_of_numbers),
-            default=functools.partial(unrolled.backward, product_of_numbers),
+            cpu=functools.partial(xla.backward, dequantized_matmul),
+            default=functools.partial(unrolled.backward, dequantized_matmul),
         )
         # The sum of Q(h)^T dz over time t and batch b; h is the hidden size, z the gates' size.
         dweights = jnp.einsum(

@@ -12,7 +12,7 @@ The implementation consists of the following modules, in five groups.
 Training step:
 
     step                `per_node`, the wrapper for the training step
-    meanings            runs the step in global-batch mode or local-batch mode
+    modes               runs the step in global-batch mode or local-batch mode
     partitioning        global-batch mode: partitions the step's jaxpr across the nodes
     local_batch         local-batch mode: each node runs the step on its shard of the batch
     tracing             traces the step into a jaxpr

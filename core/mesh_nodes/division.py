@@ -168,7 +168,7 @@ def run(
         if not step.nodes.mesh.explicit_axes:
             return on_automatic_axes(arguments)
         arguments = {
-            x: _before_dealing(arguments[x], step.inputs[x], step.nodes) for x in arguments
+            x: _before_sharding(arguments[x], step.inputs[x], step.nodes) for x in arguments
         }
         types = {path: _find_type(step, path) for path in step.traced.outputs}
         typed: Any = jax.sharding.auto_axes(on_automatic_axes, out_sharding=types)
@@ -195,7 +195,7 @@ def _map(step: DividedStep, arguments: Arrays) -> tuple[Arrays, Arrays]:
     return shared, jax.tree.map(nodes.spread, of_nodes)
 
 
-def _before_dealing(array: jax.Array, held: Distribution, nodes: Nodes) -> jax.Array:
+def _before_sharding(array: jax.Array, held: Distribution, nodes: Nodes) -> jax.Array:
     """Gathers examples inside a node that has them all; XLA would fetch its part from others."""
     spec = list(jax.typeof(array).sharding.spec)
     if held.kind != Kind.SHARDED or nodes.axis_name in annotations.as_axes(spec[held.dimension]):

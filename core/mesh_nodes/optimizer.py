@@ -89,7 +89,7 @@ def across_nodes(
     placements = {}  # of the weights as `init` has seen them, which a traced step cannot
     strays: dict[Any, set[int]] = {}  # by the weights' shapes: what `init` has put on the mesh
     in_training = set()  # the shapes of those weights for which a step has been traced
-    tell_of_reset = functools.cache(_tell_of_reset)  # once
+    report_reset = functools.cache(_report_reset)  # once
 
     def examine(params: Any) -> tuple[Survey, Nodes]:
         shapes = tuple(paths.flatten(params)), _shapes(params)
@@ -109,7 +109,7 @@ def across_nodes(
         _check_weights(params, nodes.axis_name)
         warn_of_split_machines(mesh, nodes.axis_name)
         if _shapes(params) in in_training and any(found.sharing.differs) and nodes.number > 1:
-            tell_of_reset()
+            report_reset()
         seen = find_placements(params, nodes.inner_axes)
         placements.update({name: x for name, x in seen.items() if x.spec is not None})
         state = _lay_out(first_state, params, found, nodes)
@@ -173,7 +173,7 @@ def _lay_out(first_state: Any, params: Any, found: Survey, nodes: Nodes) -> Stat
     return State(inner_state, num_steps, offsets, skips.init(params, nodes), fingerprint)
 
 
-def _tell_of_reset() -> None:
+def _report_reset() -> None:
     user_warnings.log(
         "reinitializing the optimizer state discards the local updates that the nodes "
         "have made since they last synchronized. To reset the optimizer during training without "

@@ -1,7 +1,7 @@
 """Implements `per_node`, which runs a training step on each node's shard of the batch.
 
 The user's step is traced unchanged, and then runs on the nodes in global-batch mode or local-batch
-mode (see `meanings`). Per-node optimizer state stays on its node, and the other outputs are
+mode (see `modes`). Per-node optimizer state stays on its node, and the other outputs are
 combined across the nodes.
 """
 
@@ -21,7 +21,7 @@ from . import (
     division,
     findings,
     gathering,
-    meanings,
+    modes,
     own_sums,
     skips,
     state,
@@ -155,10 +155,10 @@ def per_node(
         given = division.Arguments(
             batches.divide(examples, batch_axis, nodes), totals, accumulator_names
         )
-        task = meanings.Task(call, traced, given, batch_roots, nodes)
-        take = meanings.on_own_examples if local_batch else meanings.on_whole_batch
+        task = modes.Task(call, traced, given, batch_roots, nodes)
+        take = modes.run_local_batch if local_batch else modes.run_global_batch
         with step_shardings.declare(shardings):  # for a second trace, on a node's examples
-            divided, outputs = take(task, meanings.Options(summed, mean_every, local_metrics))
+            divided, outputs = take(task, modes.Options(summed, mean_every, local_metrics))
         findings.report(divided, updates, summed)
         outputs |= findings.mark_averaged(divided, updates, outputs)
         if skips.callback_is_free(nodes) if warn_if_stalled is None else warn_if_stalled:

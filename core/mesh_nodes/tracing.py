@@ -55,9 +55,9 @@ def trace(
 
     def trace_with(arrays: dict[Path, Any]) -> TracedStep:
         stacked = [path for path in arrays if is_per_node(path) or path in accumulators]
-        dealt = {path: x for path, x in (parts or {}).items() if x.kind == Kind.SHARDED}
+        sharded = {path: x for path, x in (parts or {}).items() if x.kind == Kind.SHARDED}
         types = {path: _one_nodes(arrays[path]) for path in stacked}
-        types |= {path: _one_part(arrays[path], held) for path, held in dealt.items()}
+        types |= {path: _one_part(arrays[path], held) for path, held in sharded.items()}
         traced = _trace(call, arrays | types)
         return traced._replace(jaxpr=weight_uses.attach(traced.jaxpr, [*traced.inputs], examples))
 

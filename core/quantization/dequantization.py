@@ -15,7 +15,7 @@ from ..jax_tools import accelerators
 from ..jax_tools.trees import named_leaves
 from ..kernels.matmul.smoothing import factors_of, with_factors
 from ._tracing.recipes import abridge
-from ._tracing.stored import Stored, StoredWithFloats, all_numbers, basis_blocks
+from ._tracing.stored import Stored, StoredWithFloats, basis_blocks, dequantize_all
 from ._tracing.traced import as_stored
 from ._tracing.trainable import Recipe, is_trainable
 from .formats._q4_0 import Q4Zero
@@ -91,7 +91,7 @@ def _dequantize(weight: Any) -> jax.Array:
         )
     # Both functions dequantize to [..., in, out], and `restore` undoes the layout.
     is_faster = is_rounded_now and stored.rotation > 1 and accelerators.find_platform() != "cpu"
-    matrices = _rotate_integers_back(stored) if is_faster else all_numbers(stored)
+    matrices = _rotate_integers_back(stored) if is_faster else dequantize_all(stored)
     values = stored.layout.restore(matrices).reshape(stored.shape).astype(stored.dtype)
     if isinstance(stored, StoredWithFloats):
         return jnp.where(stored.is_buffer, stored.floats, values)
@@ -99,7 +99,7 @@ def _dequantize(weight: Any) -> jax.Array:
 
 
 def _rotate_integers_back(stored: Stored) -> jax.Array:
-    """Computes `all_numbers` of a rotated weight with unpacked codes, on tensor cores.
+    """Computes `dequantize_all` of a rotated weight with unpacked codes, on tensor cores.
 
     All inputs of an output share its scale, so the rotation can come first. It then multiplies
     signs by integers of at most 8 bits, which is exact in bfloat16 with sums in float32.

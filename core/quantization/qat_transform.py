@@ -636,7 +636,7 @@ def _check_is_last() -> None:
     def changes_updates(frame: FrameType) -> bool:
         # An enclosing `local_steps` would add its outer step; a chain may have later transforms.
         takes_outer_steps = frame.f_code is outer_loop.local_step.__code__
-        return takes_outer_steps or bool(chain_order.list_later_links(frame))
+        return takes_outer_steps or bool(chain_order.list_later_transforms(frame))
 
     if any(map(changes_updates, chain_order.callers())):
         raise ValueError(

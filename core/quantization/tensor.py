@@ -166,13 +166,13 @@ def unmarked_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
     in it, for speed.
     """
     if isinstance(x, Quantized) and isinstance(weight, Quantized):
-        return _exact_product(x, weight, dtype)
+        return _exact_matmul(x, weight, dtype)
     if isinstance(weight, Quantized) and _is_packed_matrix(weight):
-        return _packed_product(x, weight, dtype)
-    return product_of_numbers(x, weight, dtype)
+        return _packed_matmul(x, weight, dtype)
+    return dequantized_matmul(x, weight, dtype)
 
 
-def product_of_numbers(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
+def dequantized_matmul(x: Tensor, weight: Tensor, dtype: Any = None) -> jax.Array:
     """Dequantizes both operands, and computes ``x @ weight`` in floating point.
 
     `dtype` is that of the unquantized model. If it is bfloat16, accelerators multiply in it.
@@ -191,18 +191,18 @@ def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
     if weight.dtype == jnp.bfloat16 and x.dtype == jnp.float32:
         return _bfloat16_matmul(x, weight)
     if x.ndim == weight.ndim == 2:
-        return _matrix_product(x, weight)
+        return _float_matmul(x, weight)
     return jnp.matmul(x, weight)
 
 
 @jax.custom_jvp
-def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+def _float_matmul(x: jax.Array, weight: jax.Array) -> jax.Array:
     """``x @ weight``, with a derivative that is laid out for speed on CPUs."""
     return x @ weight
 
 
-@_matrix_product.defjvp
-def _matrix_product_jvp(primals, tangents):
+@_float_matmul.defjvp
+def _float_matmul_jvp(primals, tangents):
     """Returns x W and its tangent dx W + x dW, written so that the backward pass is fast on a CPU.
 
     JAX derives the weight's gradient, x^T dy, from the term x dW. That gradient sums over the batch
@@ -232,7 +232,7 @@ def _is_packed_matrix(weight: Quantized) -> bool:
 
 
 @functools.partial(lasting_jvp, nondiff_argnums=(2,))
-def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
+def _packed_matmul(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
     """Computes ``x @ weight`` for float `x` and a packed weight, by the native kernel if possible.
 
     `dtype` is that of the unquantized model, and matters only to the fallback and the gradient.
@@ -241,7 +241,7 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
     def fallback(weight: Quantized, x: jax.Array) -> jax.Array:
         """Computes the same matmul in JAX, wherever the native kernel cannot run."""
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
-            return product_of_numbers(x, weight, dtype)
+            return dequantized_matmul(x, weight, dtype)
         # 8-bit integers are exact in bfloat16, but dequantized weights are not. So multiply by the
         # integers and scale afterward, which is possible with a single group.
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
@@ -251,11 +251,11 @@ def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
     return packed.multiply_floats(x, codes, weight.scale, Partial(fallback, weight))
 
 
-@_packed_product.defjvp
-def _packed_product_jvp(dtype, primals, tangents):
-    """Differentiates `_packed_product` as the matmul with the dequantized weight."""
-    float_matmul = functools.partial(product_of_numbers, dtype=dtype)
-    output = _packed_product(*primals, dtype)
+@_packed_matmul.defjvp
+def _packed_matmul_jvp(dtype, primals, tangents):
+    """Differentiates `_packed_matmul` as the matmul with the dequantized weight."""
+    float_matmul = functools.partial(dequantized_matmul, dtype=dtype)
+    output = _packed_matmul(*primals, dtype)
     _, output_tangent = jax.jvp(float_matmul, primals, tangents)
     return output, output_tangent
 
@@ -285,7 +285,7 @@ _bfloat16_matmul.defvjp(
 # Plain autodiff would keep the sums, as large as the result, for the gradients of the scales, and
 # multiply group by group once more.
 @functools.partial(lasting_vjp, nondiff_argnums=(2,))
-def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
+def _exact_matmul(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
     """Computes ``x @ weight`` on the integer codes, and applies both scales to the sums.
 
     A group is a range of the contracted axis that has one scale. With a single group, the scales
@@ -334,16 +334,16 @@ def _native_groupwise_matmul(
     return sums * _expand_to_rank(x.scale, sums.ndim)
 
 
-def _exact_product_backward(dtype: Any, operands: Any, gradient: jax.Array):
+def _exact_matmul_backward(dtype: Any, operands: Any, gradient: jax.Array):
     """Returns the gradients of both operands, as if they were dequantized and then multiplied."""
-    float_matmul = functools.partial(product_of_numbers, dtype=dtype)
+    float_matmul = functools.partial(dequantized_matmul, dtype=dtype)
     _, pullback = jax.vjp(float_matmul, *operands)
     return pullback(gradient)
 
 
-_exact_product.defvjp(
-    lambda x, weight, dtype: (_exact_product(x, weight, dtype), (x, weight)),
-    _exact_product_backward,
+_exact_matmul.defvjp(
+    lambda x, weight, dtype: (_exact_matmul(x, weight, dtype), (x, weight)),
+    _exact_matmul_backward,
 )
 
 

@@ -5,8 +5,8 @@ There, each array's type lists the mesh axes over which it may vary, and both br
 replicated parameters stay replicated, so means are marked as varying only where a branch needs it.
 
 "Means" are gradients averaged over the replicas. `chain_order` finds the enclosing optax wrappers
-on the call stack; `list_later_links` gives the (update function, state) of each later transform in
-a chain.
+on the call stack; `list_later_transforms` gives the (update function, state) of each later
+transform in a chain.
 """
 
 from typing import Any
@@ -51,7 +51,7 @@ def _is_in_varying_branch() -> bool:
     # An `apply_if_finite` later in a chain returns zeros typed like the means, or updates that
     # come from its own state. Its counter shows whether that state varies.
     for frame in frames:
-        later_states = [state for _, state in chain_order.list_later_links(frame)]
+        later_states = [state for _, state in chain_order.list_later_transforms(frame)]
         for state in trees.find(later_states, optax.ApplyIfFiniteState):
             counters.append(state.notfinite_count)
     return any(varying.axes_of(counter) for counter in counters)

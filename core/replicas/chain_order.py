@@ -5,10 +5,9 @@ A transform that may well leave the average intact, or only slows it down, gets 
 A transform cannot ask optax what surrounds it, so this module reads optax's stack frames and
 closures while JAX traces the step. If a version of optax looks different, the check is skipped.
 
-A "link" is one transform of an optax chain, as its update function and state. A "rule" is an optax
-transform that changes the updates. Parameters are averaged by gossip between neighboring replicas,
-or by the "outer step" that follows several local steps. `diagnostics.optional(default)` makes a
-function return `default` if such an inspection fails.
+A "rule" is an optax transform that changes the updates. Parameters are averaged by gossip between
+neighboring replicas, or by the "outer step" that follows several local steps.
+`diagnostics.optional(default)` makes a function return `default` if such an inspection fails.
 """
 
 import dataclasses
@@ -39,7 +38,9 @@ _WRAPPERS = (
 )
 # Wrappers that rescale what their inner optimizer returns.
 _RESCALING_WRAPPERS = "schedule_free", "mechanize"
-Link = tuple[Callable[..., Any], Any]  # a transform in a chain: its update function and state
+ChainedTransform = tuple[
+    Callable[..., Any], Any
+]  # a transform in a chain: its update function and state
 
 
 @dataclasses.dataclass(frozen=True)
@@ -156,15 +157,15 @@ def is_in(frame: FrameType, transform: str) -> bool:
 def _name_later_transforms(frame: FrameType, averaged: set[Any]) -> Sequence[str]:
     """Names the update-changing transforms after the running one, in a frame's optax chain."""
     names = []
-    for link in list_later_links(frame):
-        names.extend(_find_changing_transforms(*link, frame.f_locals["updates"], averaged))
+    for later in list_later_transforms(frame):
+        names.extend(_find_changing_transforms(*later, frame.f_locals["updates"], averaged))
     return names
 
 
-def list_later_links(frame: FrameType) -> Sequence[Link]:
+def list_later_transforms(frame: FrameType) -> Sequence[ChainedTransform]:
     """Lists the transforms after the running one, if a frame is an optax chain's update."""
-    links, position = _read_chain(frame)
-    return links[position + 1 :]
+    chained, position = _read_chain(frame)
+    return chained[position + 1 :]
 
 
 def is_own_state(node: Any) -> bool:
@@ -176,13 +177,13 @@ def list_earlier_states() -> list[Any]:
     """Lists the states of the transforms that all enclosing chains have run, in that order."""
     states = []
     for frame in reversed(list(callers())):
-        links, position = _read_chain(frame)
-        states.extend(state for _, state in links[:position])
+        chained, position = _read_chain(frame)
+        states.extend(state for _, state in chained[:position])
     return states
 
 
 @diagnostics.optional(((), 0))
-def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
+def _read_chain(frame: FrameType) -> tuple[Sequence[ChainedTransform], int]:
     """Returns the transforms of the optax chain that a frame runs, and the running one's index.
 
     Returns no transforms for a frame that is not the update of ``chain`` or ``named_chain``.
@@ -201,7 +202,7 @@ def _read_chain(frame: FrameType) -> tuple[Sequence[Link], int]:
     return (), 0
 
 
-def _pair_with_states(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
+def _pair_with_states(transforms: Sequence[tuple[str, Any]], states: Any) -> list[ChainedTransform]:
     """Pairs the update function of each transform in a ``named_chain`` with its state."""
     return [(transform.update, states[name]) for name, transform in transforms]
 
@@ -247,7 +248,7 @@ def _find_changing_transforms(
 
 def _list_wrapped_transforms(
     name: str, closure: Mapping[str, Any], state: Any, updates: Any
-) -> list[Link] | None:
+) -> list[ChainedTransform] | None:
     """Lists the (update function, state) of each transform directly inside an optax wrapper.
 
     Returns None if `name` is not one of the wrappers below.

@@ -78,7 +78,7 @@ def train(config: LanguageRun) -> Result:
         run_folder.note_revisions(folder, hub.pinned_revisions(minilm.FOLDER))
     start = initial_classifier(config, corpus)
     examples = data.as_arrays(corpus.train, start.tokenizer)
-    _tell(config, corpus, _reading.describe(corpus, examples["ids"], start.tokenizer))
+    _report(config, corpus, _reading.describe(corpus, examples["ids"], start.tokenizer))
 
     def validate(model: Model) -> dict[str, float]:
         held_out = data.as_arrays(corpus.dev, start.tokenizer)
@@ -123,7 +123,7 @@ def _fine_tune(config: LanguageRun) -> Result:
     folder = _open_run(config, corpus)
     if runner.is_new(folder):
         run_folder.note_revisions(folder, bert.open_files(config.encoder)[0].describe_revisions())
-    _tell(config, corpus, fine_tuning.describe(start, corpus))
+    _report(config, corpus, fine_tuning.describe(start, corpus))
 
     def accuracy(model: Model, texts: list[data.Text]) -> dict[str, float]:
         return {"accuracy": fine_tuning.accuracy(start._replace(params=model.params), texts)}
@@ -148,7 +148,7 @@ def _open_run(config: LanguageRun, corpus: data.Corpus) -> Path:
     return folder
 
 
-def _tell(config: LanguageRun, corpus: data.Corpus, description: Iterable[str]) -> None:
+def _report(config: LanguageRun, corpus: data.Corpus, description: Iterable[str]) -> None:
     """Prints the description of a run's texts, and advice, on standard error."""
     advice = *_advice.on_splits(corpus), *_advice.on_steps(config, len(corpus.train))
     for remark in (*description, *advice):

@@ -82,10 +82,10 @@ class Table(NamedTuple):
         if len(faults) == len(self.rows):
             table_file.refuse(self.path, faults)
         if faults:
-            self.tell_left_out(f"a {' or '.join(roles)}", [number for number, _ in faults])
+            self.report_left_out(f"a {' or '.join(roles)}", [number for number, _ in faults])
         return [not empty for empty in lacking]
 
-    def tell_left_out(self, lacking: str, numbers: Sequence[int]) -> None:
+    def report_left_out(self, lacking: str, numbers: Sequence[int]) -> None:
         """Counts the rows, given by their line numbers, that are left out for lack of something."""
         self.tell(
             f"rows without {lacking} are left out: {len(numbers):,}, the first in line "
@@ -96,7 +96,7 @@ class Table(NamedTuple):
         """Says how the table was understood."""
         text_file.tell(self.path, remark)
 
-    def tell_columns(self) -> None:
+    def report_columns(self) -> None:
         """Names the columns that are used under another name, and those that are not used."""
         names = {role: self.header[place] for role, place in self.places.items()}
         remarks = [

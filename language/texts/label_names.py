@@ -12,7 +12,7 @@ def open_labeled(path: str | os.PathLike[str], columns: Columns) -> tuple[Table,
     """A table of texts, and the class of each row; "" where it has none, or no text."""
     names = {role: getattr(columns, role) for role in ("text", "pair", "label", "split")}
     table = open_table(path, ("text", "label"), names, "--columns.{}", columns.rules)
-    table.tell_columns()
+    table.report_columns()
     has_text = table.find_complete("text")
     written = zip(table.column("label"), has_text, strict=True)
     labels = [label if is_used else "" for label, is_used in written]
@@ -24,7 +24,7 @@ def open_labeled(path: str | os.PathLike[str], columns: Columns) -> tuple[Table,
         labels = ["" if fold_label(label) == no_label else label for label in labels]
     rows = zip(table.numbers, has_text, labels, strict=True)
     if unlabeled := [number for number, is_used, label in rows if is_used and not label]:
-        table.tell_left_out("a label", unlabeled)
+        table.report_left_out("a label", unlabeled)
     return table, labels
 
 

@@ -39,7 +39,7 @@ def read(
         ValueError: if the file is no such table or all lines lack a cell.
     """
     table = open_table(path, columns, names or {}, option, rules)
-    table.tell_columns()
+    table.report_columns()
     is_complete = table.find_complete(*columns)
     cells = zip(*map(table.column, columns), strict=True)
     lines = map(Line, table.numbers, cells, table.splits(columns[0]))

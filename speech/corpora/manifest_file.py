@@ -184,7 +184,7 @@ def _report_faults(
     has_other_faults = len(faults) > len(untranscribed)
     if not has_rows or has_other_faults:
         raise ManifestError(_join_faults(path, faults))
-    tell_untranscribed(path, untranscribed)
+    report_untranscribed(path, untranscribed)
 
 
 def find_language(path: str | os.PathLike[str], rules: TableRules = CURRENT_RULES) -> str | None:
@@ -234,7 +234,7 @@ def lacks_text(columns: Columns | ValueError) -> bool:
     return isinstance(columns, dict) and columns.get("text", "") == ""
 
 
-def tell_untranscribed(path: str | os.PathLike[str], numbers: Sequence[int]) -> None:
+def report_untranscribed(path: str | os.PathLike[str], numbers: Sequence[int]) -> None:
     """Prints to standard error the lines that are left out for lack of a text, if any."""
     if numbers:
         tell(path, f"left out for no text: {name_lines(numbers)}.")

@@ -28,7 +28,7 @@ SILENT = 0.003  # highest sample: 50 dB below full scale
 CLIPPED = 0.001  # of the samples at the highest value, if that is near full scale
 
 
-class Sound(NamedTuple):
+class AudioCheck(NamedTuple):
     """Properties of a recording's audio."""
 
     seconds: float
@@ -119,7 +119,7 @@ def _range(name: str, values: np.ndarray) -> str:
     return f"{name:<20}{least:>8.1f}{median:>8.1f}{most:>8.1f}"
 
 
-def _listen(rows: Sequence[Row]) -> list[tuple[str, Sound]]:
+def _listen(rows: Sequence[Row]) -> list[tuple[str, AudioCheck]]:
     """Reads the rows of one file at its own rate; returns the name and the sound of each."""
     path, sample_rate = rows[0].path, 16000
     with contextlib.suppress(soundfile.LibsndfileError, TypeError):  # FFmpeg may still decode it
@@ -128,13 +128,13 @@ def _listen(rows: Sequence[Row]) -> list[tuple[str, Sound]]:
     found = segments.read(
         path, wanted, sample_rate, max_seconds=MAX_SECONDS, whole=True, checks_end=True
     )
-    return [(rows[index].name, _judge_sound(samples, sample_rate)) for index, samples in found]
+    return [(rows[index].name, _check_audio(samples, sample_rate)) for index, samples in found]
 
 
-def _judge_sound(samples: np.ndarray | AudioError, sample_rate: int) -> Sound:
+def _check_audio(samples: np.ndarray | AudioError, sample_rate: int) -> AudioCheck:
     """Notes whether a row's audio is unreadable, silent or clipped."""
     if isinstance(samples, AudioError):
-        return Sound(0.0, str(samples).removesuffix("."), b"")
+        return AudioCheck(0.0, str(samples).removesuffix("."), b"")
     loudest = float(np.abs(samples).max())
     fault = ""
     if loudest < SILENT:
@@ -142,7 +142,7 @@ def _judge_sound(samples: np.ndarray | AudioError, sample_rate: int) -> Sound:
     elif loudest > 0.99 and np.mean(np.abs(samples) > 0.999 * loudest) > CLIPPED:
         fault = "is clipped: recorded too loud"
     digest = hashlib.blake2b(samples.tobytes(), digest_size=16).digest()
-    return Sound(len(samples) / sample_rate, fault, digest)
+    return AudioCheck(len(samples) / sample_rate, fault, digest)
 
 
 def _judge_speed(letters: int, seconds: float) -> Sequence[str]:

@@ -15,7 +15,7 @@ from ..transcript import Transcript, Word, join_characters, join_texts
 from . import _cues
 
 PIECE = 800  # samples that a stream is given at once
-_MAX_TOLD_SPANS = 3  # of skipped sound, so that the notice stays one short line
+_MAX_REPORTED_SPANS = 3  # of skipped sound, so that the notice stays one short line
 _TOUCHING_SECONDS = 0.1  # such spans with less between them are told as one
 _USUAL_COLUMNS = 80  # of a terminal that does not tell its width
 
@@ -191,9 +191,11 @@ def describe_skipped(path: Path, spans: Sequence[tuple[float, float]]) -> str:
             start, end = earlier_start, max(earlier_end, end)
         joined.append((start, end))
     total = sum(end - start for start, end in joined)
-    times = ", ".join(f"{_clock(start)}-{_clock(end)}" for start, end in joined[:_MAX_TOLD_SPANS])
-    if len(joined) > _MAX_TOLD_SPANS:
-        times += f" and {len(joined) - _MAX_TOLD_SPANS} more"
+    times = ", ".join(
+        f"{_clock(start)}-{_clock(end)}" for start, end in joined[:_MAX_REPORTED_SPANS]
+    )
+    if len(joined) > _MAX_REPORTED_SPANS:
+        times += f" and {len(joined) - _MAX_REPORTED_SPANS} more"
     return (
         f"{texts.one_line(path)}: {max(total, 1):.0f} s of loud sound gave no words ({times}); "
         "if that is speech, try `--no-vad`."

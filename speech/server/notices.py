@@ -42,14 +42,14 @@ def route_warnings() -> Iterator[None]:
 
         warnings.showwarning = show
         logger = logging.getLogger("gossamer")
-        logger.addFilter(_tell_instead_of_logging)
+        logger.addFilter(_report_instead_of_logging)
         try:
             yield
         finally:
-            logger.removeFilter(_tell_instead_of_logging)
+            logger.removeFilter(_report_instead_of_logging)
 
 
-def _tell_instead_of_logging(record: logging.LogRecord) -> bool:
+def _report_instead_of_logging(record: logging.LogRecord) -> bool:
     """Tells the current request's client of its upload; returns whether to log instead."""
     if UPLOAD_PREFIX not in record.getMessage():  # it may name paths of the server
         return True

@@ -30,7 +30,7 @@ _POSITIONS = "gossamer.positions"  # the axis of that ``jax.vmap``
 def run_map(equation: JaxprEqn, body: Plan, operands: Sequence[Any], nodes: Nodes) -> list[Any]:
     """Evaluates a ``shard_map`` for one node, inside the ``jax.vmap`` over all."""
     in_specs, out_specs = equation.params["in_specs"], equation.params["out_specs"]
-    dealt = list(map(functools.partial(_find_blocks, nodes), equation.invars, in_specs))
+    sharded = list(map(functools.partial(_find_blocks, nodes), equation.invars, in_specs))
     joined = list(map(functools.partial(_find_blocks, nodes), equation.outvars, out_specs))
     slow = nodes.axis_name
 
@@ -38,7 +38,7 @@ def run_map(equation: JaxprEqn, body: Plan, operands: Sequence[Any], nodes: Node
         def of_position(*arrays: jax.Array) -> list[jax.Array]:
             return evaluate(body, arrays, manual)
 
-        in_axes = tuple(None if held is None else 0 for held in dealt)
+        in_axes = tuple(None if held is None else 0 for held in sharded)
         results = jax.vmap(of_position, in_axes, 0, _POSITIONS, nodes.num_positions)(*arrays)
         return [x[0] if held is None else x for x, held in zip(results, joined, strict=True)]
 
@@ -67,7 +67,7 @@ def run_map(equation: JaxprEqn, body: Plan, operands: Sequence[Any], nodes: Node
 
     manual_axes = {slow, *equation.params["newly_manual_axes"]}
     manual = nodes.on_manual_axes(manual_axes)
-    positioned = list(map(functools.partial(_to_positions, nodes), operands, dealt))
+    positioned = list(map(functools.partial(_to_positions, nodes), operands, sharded))
     results = on_node(jax.lax.axis_index(MAPPED), positioned)
     pairs = zip(results, joined, strict=True)
     return [x if held is None else conversions.unshard(x, held) for x, held in pairs]
@@ -119,7 +119,7 @@ def _find_blocks(nodes: Nodes, variable: Any, spec: jax.P) -> Distribution | Non
 
 def _to_positions(nodes: Nodes, array: Any, held: Distribution | None) -> jax.Array:
     array = jnp.asarray(array)
-    return array if held is None else conversions.deal(array, held, nodes.num_positions)
+    return array if held is None else conversions.partition(array, held, nodes.num_positions)
 
 
 def _inside_node(nodes: Nodes, spec: jax.P, is_stacked: bool) -> jax.P:

@@ -206,17 +206,19 @@ def _divided_scan(
 
     examples = scanned[along[0]].held
     wanted: list[Distribution | None] = [None] * (len(constants) + len(carry))
-    routes, dealt = planner.convert_operands(equation, operands, wanted + [examples] * len(scanned))
+    routes, sharded = planner.convert_operands(
+        equation, operands, wanted + [examples] * len(scanned)
+    )
     positions = {index: len(constants) + index for index in range(len(carry))}
     forwarded = {i: positions[i] for i, is_kept in enumerate(_find_kept(equation)) if is_kept}
     starts = {index: position for index, position in positions.items() if index not in forwarded}
     inputs = [
         Value(VARYING) if position in starts.values() or value.held == examples else value
-        for position, value in enumerate(dealt)
+        for position, value in enumerate(sharded)
     ]
     body, results = planner.plan(options["jaxpr"], inputs, context._replace(is_one_nodes=True))
 
-    rows = functools.reduce(_unite, dealt, Value(examples))
+    rows = functools.reduce(_unite, sharded, Value(examples))
     results = [rows] * len(results)
     for index, position in forwarded.items():
         results[index] = operands[position]
@@ -227,7 +229,7 @@ def _divided_scan(
         if are_gradients[index]:
             planner.uses.backward.add(site)
         total = rows._replace(held=PARTIAL, needs_total=True)
-        results[index] = total._replace(has_own_weights=dealt[position].has_own_weights)
+        results[index] = total._replace(has_own_weights=sharded[position].has_own_weights)
     split = Split((*[None] * len(wanted), *[0] * len(scanned)), 0)
     held = [(x.held,) for x in results]
     return Instruction(equation, routes, held, split, [body], starts, forwarded), results

@@ -73,15 +73,15 @@ def mean_of_nodes(stacked: jax.Array) -> jax.Array:
 
 def shard(whole: jax.Array, held: Distribution, nodes: Nodes) -> jax.Array:
     """Deals one dimension of an array to the nodes, and returns their parts as [nodes, ...]."""
-    return nodes.spread(deal(whole, held, nodes.number))
+    return nodes.spread(partition(whole, held, nodes.number))
 
 
-def deal(whole: jax.Array, held: Distribution, num_parts: int) -> jax.Array:
+def partition(whole: jax.Array, held: Distribution, num_parts: int) -> jax.Array:
     """Does `shard` without asking for a place for the parts."""
     before, length, after = _around(whole.shape, held.dimension)
     rounds = length // (held.block * num_parts)
-    dealt = whole.reshape(*before, rounds, num_parts, held.block, *after)
-    by_part = jnp.moveaxis(dealt, held.dimension + 1, 0)
+    sharded = whole.reshape(*before, rounds, num_parts, held.block, *after)
+    by_part = jnp.moveaxis(sharded, held.dimension + 1, 0)
     return by_part.reshape(num_parts, *before, rounds * held.block, *after)
 
 
@@ -89,8 +89,8 @@ def unshard(parts: jax.Array, held: Distribution) -> jax.Array:
     """Undoes `shard`. The compiler moves the examples only if the next operation needs that."""
     before, length, after = _around(parts.shape[1:], held.dimension)
     by_node = parts.reshape(len(parts), *before, length // held.block, held.block, *after)
-    dealt = jnp.moveaxis(by_node, 0, held.dimension + 1)
-    return dealt.reshape(*before, len(parts) * length, *after)
+    sharded = jnp.moveaxis(by_node, 0, held.dimension + 1)
+    return sharded.reshape(*before, len(parts) * length, *after)
 
 
 def _complete(stacked: jax.Array) -> jax.Array:
@@ -109,8 +109,8 @@ def _own_parts(stacked: jax.Array, held: Distribution, nodes: Nodes) -> jax.Arra
     rounds = length // (held.block * nodes.number)
 
     def cut(array: jax.Array, node: jax.Array) -> jax.Array:
-        dealt = array.reshape(*before, rounds, nodes.number, held.block, *after)
-        part = jax.lax.dynamic_index_in_dim(dealt, node[0], held.dimension + 1)
+        sharded = array.reshape(*before, rounds, nodes.number, held.block, *after)
+        part = jax.lax.dynamic_index_in_dim(sharded, node[0], held.dimension + 1)
         return part.reshape(1, *before, rounds * held.block, *after)
 
     on_all = on_each_node(cut, nodes, (True, True), True)

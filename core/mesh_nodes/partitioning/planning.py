@@ -266,21 +266,21 @@ class Planner:
     ) -> tuple[Instruction, list[Value]]:
         """Plans an equation that each node evaluates for its own examples."""
 
-        def deal(variable: Any, dimension: int | None) -> Distribution | None:
+        def shard(variable: Any, dimension: int | None) -> Distribution | None:
             if dimension is None:
                 return None
             if split.groups is not None:  # whose sizes differ between the operands
                 return shard_evenly(shape_of(variable), dimension, self.nodes.number)
             return Distribution(Kind.SHARDED, dimension, block)
 
-        wanted = list(map(deal, equation.invars, split.operands))
-        routes, dealt = self.convert_operands(equation, operands, wanted)
-        result = among_examples(derive(REPLICATED, dealt))
+        wanted = list(map(shard, equation.invars, split.operands))
+        routes, sharded = self.convert_operands(equation, operands, wanted)
+        result = among_examples(derive(REPLICATED, sharded))
         if not context.is_backward and (sums := derive(REPLICATED, operands).sums):
             self.uses.meetings[context.site] = sums
             result = result._replace(statistics=result.statistics | {context.site})
         if split.result is None:
-            return self._reduced(Instruction(equation, routes, (), split), dealt, result, context)
+            return self._reduced(Instruction(equation, routes, (), split), sharded, result, context)
         held = Distribution(Kind.SHARDED, split.result, split.result_block or block)
         results = [result._replace(held=held)] * len(equation.outvars)
         return Instruction(equation, routes, [(held,)] * len(results), split), results

@@ -28,8 +28,8 @@ from .stored import (
     Stored,
     count_stepped_bits,
     is_fused,
+    quantize_activations,
     rotate,
-    round_rows,
     smooth_and_rotate,
 )
 
@@ -242,7 +242,7 @@ def _convolve_floats(plan: _Plan, x: jax.Array, matrix: jax.Array) -> jax.Array:
 def _round_rows(plan: _Plan, rows: jax.Array, smoothing: Smoothing) -> Quantized:
     """Smooths and rotates ``[rows, in]``, and rounds each row with a scale of its own."""
     assert plan.quantizer is not None
-    return round_rows(
+    return quantize_activations(
         plan.quantizer, {}, smooth_and_rotate(rows, smoothing, plan.rotation, plan.dtype)
     )
 

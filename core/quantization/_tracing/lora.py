@@ -30,7 +30,7 @@ from ...jax_tools.jaxprs import WEIGHT_BASIS, bind
 from ..tensor import Quantized
 from . import sharding
 from .layouts import Layout
-from .stored import MergedAdapter, Stored, all_numbers
+from .stored import MergedAdapter, Stored, dequantize_all
 
 _MAX_RANK_SHARE = 0.5  # of a matrix's shorter side; beyond it, two factors would save nothing
 # Dropout in bfloat16 divides by a probability that is rounded to 8 bits, and so scales by 1 + 2^-8.
@@ -218,7 +218,7 @@ def _expand(update: Update, shape: tuple[int, ...]) -> jax.Array:
 def _subtract(update: Update, merged: Stored) -> Stored:
     """Dequantizes a merged weight and subtracts s A B; the result is floats with a scale of 1."""
     assert merged.layout is not None
-    values = all_numbers(merged) - merged.layout.arrange(_expand(update, merged.shape))
+    values = dequantize_all(merged) - merged.layout.arrange(_expand(update, merged.shape))
     # The difference is not on the quantization grid; its floats stand in for quantized values.
     scale = jnp.ones((*values.shape[:-2], 1, 1), values.dtype)
     codes = Quantized(values, scale, merged.codes.bits)

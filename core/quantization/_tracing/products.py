@@ -28,8 +28,8 @@ from .stored import (
     fake_quantize_inputs,
     multiply,
     multiply_floats,
+    quantize_activations,
     read,
-    round_rows,
 )
 from .views import View
 
@@ -170,7 +170,7 @@ def _multiply_dequantized(
     dequantized = read(use.view.transpose(axis_order), stored, use.name)
     x: Tensor = rows
     if quantizer is not None and stored.smoothing is None:
-        x = round_rows(quantizer, clips, rows)
+        x = quantize_activations(quantizer, clips, rows)
     # `mark` labels the matmul with the bit widths of its operands, for `audit`.
     with mark(use.name, dequantized, x):
         return unmarked_matmul(x, dequantized.reshape(*x.shape[:-2], x.shape[-1], -1), dtype)

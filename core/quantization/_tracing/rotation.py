@@ -180,7 +180,7 @@ def round_rotated(
         rotates: False leaves out the Hadamard transform whatever the values, as 0.12.0 could.
         edition: the release whose rules apply.
         packs: whether to bit-pack the codes. If not, the result can only be dequantized, by
-            `stored.all_numbers`, and not multiplied.
+            `stored.dequantize_all`, and not multiplied.
     """
     blocks = cut_inputs(layout, convolution)
     rotation = blocks.rotation if rotates else 1

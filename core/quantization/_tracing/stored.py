@@ -267,7 +267,7 @@ def show_non_finite(codes: Quantized, floats: jax.Array) -> Quantized:
     return codes.replace(codes.codes, scale.reshape(codes.scale.shape))
 
 
-def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
+def quantize_activations(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
     """Quantizes activations ``[..., rows, in]``; `CHANNEL` granularity gives each row a scale."""
     if quantizer.blocks != CHANNEL:
         return quantizer.codes(clips, x)
@@ -377,7 +377,7 @@ def _multiply_rotated_floats(
         weight.scale,
         smoothing=smoothing,
         rotation=rotation,
-        rounding=round_inputs,
+        rounding=quantize_inputs,
     )
 
 
@@ -443,7 +443,7 @@ def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -
     located = stored.layout.locate(view)
     if located is None or not _takes_whole_columns(*located):
         with mark(name, stored.codes, None):
-            flat_parameter = stored.layout.restore(all_numbers(stored)).ravel()
+            flat_parameter = stored.layout.restore(dequantize_all(stored)).ravel()
             return flat_parameter[elements(view, axes)]
 
     matrix_index, row_index, column_index = located
@@ -464,7 +464,7 @@ def _read_elements(view: View, stored: Stored, name: str, for_gradients: bool) -
     return values.transpose(np.argsort([*column_axes, *row_axes]))  # to the view's order of axes
 
 
-def all_numbers(stored: Stored) -> jax.Array:
+def dequantize_all(stored: Stored) -> jax.Array:
     """The dequantized weight ``[..., in, out]``, with smoothing and rotation undone."""
     assert stored.layout is not None
     numbers = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
@@ -614,7 +614,7 @@ def _multiply(
     else:
         inputs = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
         if quantizer is not None:
-            inputs = round_rows(quantizer, clips, inputs)
+            inputs = quantize_activations(quantizer, clips, inputs)
         if matrix.numbers is not None:
             # The backward pass multiplies by `numbers`, which must match the rotated inputs.
             numbers = to_code_basis(matrix.numbers, matrix.smoothing, rotation)
@@ -661,12 +661,12 @@ def smooth_and_rotate(
         return transform(x.astype(factors_of(smoothing).dtype), cast(jax.Array, smoothing))
 
 
-def round_inputs(
+def quantize_inputs(
     x: jax.Array, smoothing: Smoothing | None, rotation: int
 ) -> tuple[jax.Array, jax.Array]:
     """Smooths, rotates and quantizes inputs ``[..., rows, in]`` to 8 bits, with per-row scales."""
     rotated = smooth_and_rotate(x, smoothing, rotation)
-    quantized = round_rows(BY_ROW, {}, rotated.reshape(-1, x.shape[-1]))
+    quantized = quantize_activations(BY_ROW, {}, rotated.reshape(-1, x.shape[-1]))
     return quantized.codes.reshape(x.shape), quantized.scale.reshape(*x.shape[:-1], 1)
 
 
@@ -703,7 +703,7 @@ def _deployed(
             rotated = jax.lax.platform_dependent(cpu=as_kernel, default=by_matmul)
         else:
             rotated = by_matmul()
-        rows, weight = round_rows(quantizer, {}, rotated), weight.replace(unpacked)
+        rows, weight = quantize_activations(quantizer, {}, rotated), weight.replace(unpacked)
         return integers.skip_nan_search(
             lambda codes: unmarked_matmul(rows.replace(codes), weight), rows.codes
         )
@@ -716,7 +716,7 @@ def _deployed(
         smoothing=matrix.smoothing,
         rotation=rotation,
         stepped_bits=count_stepped_bits(quantizer),
-        rounding=round_inputs if quantizer == BY_ROW else None,
+        rounding=quantize_inputs if quantizer == BY_ROW else None,
         source=matrix.source,
     )
 

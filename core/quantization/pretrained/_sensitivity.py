@@ -15,7 +15,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .._tracing.layouts import Layout
-from .._tracing.stored import Stored, all_numbers
+from .._tracing.stored import Stored, dequantize_all
 from . import _divergence
 from ._blocks import Block, CutFunction, Stream
 from ._graph import Part, Value
@@ -167,7 +167,7 @@ def _find_errors(stored: Stored, weight: jax.Array) -> jax.Array:
 
     def subtract(stored: Stored, weight: jax.Array) -> jax.Array:
         assert stored.layout is not None
-        dequantized = stored.layout.restore(all_numbers(stored))
+        dequantized = stored.layout.restore(dequantize_all(stored))
         return dequantized - weight.reshape(dequantized.shape).astype(jnp.float32)
 
     return _on_any_mesh(subtract, weight)(stored, weight)

@@ -112,7 +112,7 @@ def _tabulate_sites(crystal: Crystal) -> str:
     groups: dict[tuple[str, ...], list[int]] = {}
     for site, matrix in enumerate(crystal.anisotropy):
         cells = ["not given" if crystal.moments is None else f"{crystal.moments[site]:.4g} muB"]
-        cells.append(_tell_anisotropy(matrix))
+        cells.append(_describe_anisotropy(matrix))
         if crystal.cubic is not None and crystal.cubic.any():
             axes = np.eye(3) if crystal.cubic_axes is None else crystal.cubic_axes[site]
             edges = (
@@ -127,7 +127,7 @@ def _tabulate_sites(crystal: Crystal) -> str:
     return align([["sites", "moment", "anisotropy", "cubic"][: len(rows[0])], *rows])
 
 
-def _tell_anisotropy(matrix: np.ndarray) -> str:
+def _describe_anisotropy(matrix: np.ndarray) -> str:
     """Describes an anisotropy matrix ``[3, 3]`` in words, as an easy axis, a hard one, or both."""
     values, axes = np.linalg.eigh((matrix + matrix.T) / 2)
     parts = []

@@ -129,7 +129,7 @@ def _make_task(
         f"{len(spelled.train)} recordings ({minutes:.1f} minutes).",
         highlight=False,
     )
-    transducer.tell_of_deletions(config.augmentation)
+    transducer.report_deletions(config.augmentation)
     speech = SpeechConfig(
         augmentation=config.augmentation,
         label_noise=config.label_noise,

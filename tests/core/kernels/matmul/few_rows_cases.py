@@ -11,7 +11,7 @@ from jax.experimental import pallas
 from gossamer.core.kernels.matmul.check import make_up_operands
 from gossamer.core.kernels.matmul.layout import PackedCodes
 from gossamer.core.kernels.matmul.operands import Format, Operands
-from gossamer.core.quantization._tracing.stored import round_inputs
+from gossamer.core.quantization._tracing.stored import quantize_inputs
 
 
 def draw(matrices, rows, inputs, outputs, bits, rotation):
@@ -26,7 +26,7 @@ def draw(matrices, rows, inputs, outputs, bits, rotation):
     packed = PackedCodes.of(codes, bits, steps)
     smoothing = jnp.empty((matrices, inputs)) if rotation > 1 else None
     x, scale = jnp.empty((matrices, rows, inputs)), jnp.empty((matrices, 1, outputs))
-    format = Format(bits, rotation, round_inputs)
+    format = Format(bits, rotation, quantize_inputs)
     operands = make_up_operands(Operands(x, packed.lines, packed.steps, scale, smoothing), format)
     operands = operands._replace(lines=packed.lines, steps=packed.steps)
 

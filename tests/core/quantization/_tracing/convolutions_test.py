@@ -22,7 +22,7 @@ from gossamer.core.quantization import (
     sawb_plus,
 )
 from gossamer.core.quantization._tracing import convolutions
-from gossamer.core.quantization._tracing.stored import BY_ROW, all_numbers
+from gossamer.core.quantization._tracing.stored import BY_ROW, dequantize_all
 from gossamer.core.quantization.files import packed_file, weight_file
 from gossamer.core.quantization.pretrained import _rounding
 from gossamer.core.quantization.pretrained._candidates import find_candidates
@@ -46,7 +46,7 @@ def store(function, kernel, x, bits=4, method=None):
 
 
 def dequantized(stored):
-    return stored.layout.restore(all_numbers(stored)).reshape(stored.shape)
+    return stored.layout.restore(dequantize_all(stored)).reshape(stored.shape)
 
 
 def error(found, expected):

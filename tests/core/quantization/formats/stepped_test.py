@@ -6,7 +6,7 @@ import pytest
 from scipy.linalg import hadamard
 
 from gossamer.core.quantization import deployed, low_bits, quantize
-from gossamer.core.quantization._tracing.stored import all_numbers
+from gossamer.core.quantization._tracing.stored import dequantize_all
 from gossamer.core.quantization.policy import quantize_rows
 
 from ....arrays import draw
@@ -47,7 +47,7 @@ def test_the_kernels_follow_the_definition(function, shape, bits):
     found = jax.jit(deployed(function))({"kernel": stored}, x)
 
     turn = np.asarray(stored.smoothing)[:64, None] * hadamard(64)  # which is orthogonal
-    kernel = np.asarray(all_numbers(stored)).reshape(shape)
+    kernel = np.asarray(dequantize_all(stored)).reshape(shape)
     columns = (turn.T @ params["kernel"]).reshape(-1, shape[-1]).T
     np.testing.assert_allclose(
         turn.T @ kernel, round_rows(columns, bits).T.reshape(shape), atol=1e-4

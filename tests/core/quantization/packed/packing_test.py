@@ -10,7 +10,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.quantization._tracing.stored import all_numbers
+from gossamer.core.quantization._tracing.stored import dequantize_all
 
 RANDOM = np.random.default_rng(0)
 BATCHES = list(RANDOM.integers(128, size=(3, 8, 6)))
@@ -85,7 +85,7 @@ def test_gradients_are_those_of_the_float_network_with_the_rounded_weights():
 
     table = small.params["params"]["Embed_0"]["embedding"]
     np.testing.assert_allclose(
-        weights(params)["params"]["Embed_0"]["embedding"], all_numbers(table).T, atol=1e-6
+        weights(params)["params"]["Embed_0"]["embedding"], dequantize_all(table).T, atol=1e-6
     )
     gradient = jax.jit(jax.grad(loss_of, 1), static_argnums=0)
     found = weights(gradient(small.apply, params, TOKENS))

@@ -48,7 +48,7 @@ class Options(NamedTuple):
     local_metrics: bool
 
 
-def on_whole_batch(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
+def run_global_batch(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     """Runs the step in global-batch mode, or in local-batch mode if it cannot be partitioned.
 
     JAX raises many different exception types for operations that ``jax.vmap`` cannot map, so any
@@ -66,10 +66,10 @@ def on_whole_batch(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     return divided, outputs
 
 
-def on_own_examples(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
+def run_local_batch(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
     """Runs the step in local-batch mode, which is equivalent to a loop over the nodes."""
     if task.nodes.number == 1:  # A single node's shard is the global batch.
-        return on_whole_batch(task, options)
+        return run_global_batch(task, options)
     if doubt := batches.doubt_the_rows(task.given.batch, task.batch_roots):
         user_warnings.warn(f"`local_batch` divides all arrays in `batch` among the nodes: {doubt}")
     return _run_parts(task, options)

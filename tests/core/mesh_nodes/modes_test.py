@@ -1,4 +1,4 @@
-"""What a step is told that does not suit one of the two meanings of `per_node`."""
+"""What a step is told that does not suit one of the two modes of `per_node`."""
 
 import re
 
@@ -101,4 +101,4 @@ def test_the_steps_scopes_and_lines_survive(local_batch):
     on_nodes = jax.jit(gossamer.per_node(step, mesh, batch="rows", local_batch=local_batch))
     text = on_nodes.lower(optimizer.init(WEIGHTS), WEIGHTS).as_text(debug_info=True)
     assert re.search(r"my_scope\)?/tanh", text)
-    assert f'meanings_test.py":{step.__code__.co_firstlineno + 2}:' in text
+    assert f'modes_test.py":{step.__code__.co_firstlineno + 2}:' in text
