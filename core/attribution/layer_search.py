@@ -75,7 +75,7 @@ class _Graph:
     """Where the parameters of a jaxpr go."""
 
     def __init__(self, jaxpr: Any, names: Sequence[str]):
-        self._jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
+        self._jaxpr = jaxpr
         self._params = dict(zip(names, self._jaxpr.invars, strict=False))  # the example follows
         self._consumers = collections.defaultdict(list)
         self.views = {variable: _View(name, ()) for name, variable in self._params.items()}

@@ -38,7 +38,7 @@ def in_float32[Result](function: Callable[..., Result]) -> Callable[..., Result]
 
 
 def _evaluate(jaxpr: Any, arguments: Sequence[Any]) -> list[Any]:
-    variables = jaxprs.open_jaxpr(jaxpr)[0].invars
+    variables = jaxpr.invars
     return jaxprs.interpret(jaxpr, list(map(_widen, variables, arguments)), _bind, _widen)
 
 
@@ -70,7 +70,7 @@ def _widen_parameter(key: str, value: Any) -> Any:
         return value
     if isinstance(value, tuple):  # the branches of `cond`
         return tuple(_widen_parameter(key, branch) for branch in value)
-    types = [x.aval for x in jaxprs.open_jaxpr(value)[0].invars]
+    types = [x.aval for x in value.invars]
     types = [x.update(dtype=jnp.dtype(jnp.float32)) if _is_half(x) else x for x in types]
     traced = jax.make_jaxpr(lambda *arguments: _evaluate(value, arguments))(*types)
     return traced if isinstance(traced, type(value)) else traced.jaxpr

@@ -89,7 +89,7 @@ class Reader:
         self._vectors: set[int] = set()
         self._per_channel: set[int] = set()  # the vectors that are broadcast over examples
 
-        variables = jaxprs.open_jaxpr(jaxpr)[0].invars
+        variables = jaxpr.invars
         self._ranks = {position: variables[position].aval.ndim for position in weights}
         inputs = [_Value(has_examples=position in examples) for position in range(len(variables))]
         for position, rank in self._ranks.items():
@@ -109,7 +109,6 @@ class Reader:
 
     def _follow(self, jaxpr: Any, inputs: Sequence[_Value]) -> list[_Value]:
         """Returns what is known about the results of a jaxpr."""
-        jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
         values = dict(zip(jaxpr.invars, inputs, strict=True))
 
         def read(variable: Any) -> _Value:

@@ -9,8 +9,6 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
-from .jaxprs import open_jaxpr
-
 
 @jax.custom_jvp
 def softmax_or_zeros(scores: jax.Array) -> jax.Array:
@@ -37,7 +35,7 @@ def is_guarded_softmax(equation: JaxprEqn) -> bool:
     """
     if equation.primitive.name != "custom_jvp_call":
         return False
-    body, _ = open_jaxpr(equation.params["call_jaxpr"])
+    body = equation.params["call_jaxpr"]
     # `softmax_or_zeros` is the only custom JVP that this file defines.
     if body.debug_info.func_filename != __file__:
         return False

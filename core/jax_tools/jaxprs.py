@@ -1,4 +1,4 @@
-"""A jaxpr interpreter loop, and helpers that hide the differences between JAX versions.
+"""A jaxpr interpreter loop, and helpers that read and rewrite equations.
 
 Two primitives are gossamer's own. `KERNEL_CHOICE` holds two jaxprs that compute the same, "cpu"
 with a C++ kernel and "xla" without, and picks one at lowering. `DERIVATIVE_OF` returns its first
@@ -66,15 +66,14 @@ def interpret(
     """Runs the equations of a jaxpr in order, each in its own context, and returns the outputs.
 
     Args:
-        jaxpr: a closed or open jaxpr. Its equations may be any objects with `invars` and `outvars`.
+        jaxpr: a jaxpr, or a stand-in whose equations are any objects with `invars` and `outvars`.
         arguments: one value per input, of any kind that `rule` accepts, such as arrays or labels.
         rule: a function ``(equation, operands) -> results``.
         of_constant: a function ``(variable, value) -> operand`` for constants and literals.
     """
-    jaxpr, constants = open_jaxpr(jaxpr)
     values = {
         variable: of_constant(variable, value)
-        for variable, value in zip(jaxpr.constvars, constants, strict=True)
+        for variable, value in zip(jaxpr.constvars, jaxpr.consts, strict=True)
     }
     values |= zip(jaxpr.invars, arguments, strict=True)
 
@@ -105,7 +104,7 @@ def context_of(equation: JaxprEqn) -> Iterator[None]:
 
 def walk(jaxpr: Any) -> Iterator[JaxprEqn]:
     """Yields the equations of a jaxpr and of all jaxprs nested in it; a shared jaxpr only once."""
-    pending, seen = [open_jaxpr(jaxpr)[0]], set()
+    pending, seen = [jaxpr], set()
     while pending:
         if id(current := pending.pop()) in seen:
             continue
@@ -132,9 +131,6 @@ def rewrite(jaxpr: Any, rule: Callable[[JaxprEqn], JaxprEqn]) -> Any:
 
     @functools.cache  # A function that is called twice is still compiled once.
     def rewrite_jaxpr(jaxpr: Any) -> Any:
-        inner, _ = open_jaxpr(jaxpr)
-        if inner is not jaxpr:  # A closed jaxpr keeps its constants.
-            return jaxpr.replace(jaxpr=rewrite_jaxpr(inner))
         return jaxpr.replace(eqns=list(map(rewrite_equation, jaxpr.eqns)))
 
     def rewrite_equation(equation: JaxprEqn) -> JaxprEqn:
@@ -185,11 +181,6 @@ def identity_jaxpr(equation: JaxprEqn) -> Any:
 def _trace_first_operands(number: int, *types: Any) -> Any:
     """Returns the jaxpr of a function that returns the first `number` of its operands."""
     return jax.make_jaxpr(lambda *operands: operands[:number])(*types)
-
-
-def open_jaxpr(jaxpr: Any) -> tuple[Any, list[Any]]:
-    """Returns a jaxpr, closed or not, and the values of its constants."""
-    return getattr(jaxpr, "jaxpr", jaxpr), list(getattr(jaxpr, "consts", ()))
 
 
 def names_an_axis(equation: JaxprEqn) -> bool:

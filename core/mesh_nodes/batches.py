@@ -85,7 +85,7 @@ def warn_if_nodes_are_unread(
     traced: TracedStep, batch: Mapping[Path, Distribution], nodes: Nodes
 ) -> None:
     """Warns a step that cuts some nodes' examples off the batch, as ``batch[0]`` does."""
-    jaxpr, _ = jaxprs.open_jaxpr(traced.jaxpr)
+    jaxpr = traced.jaxpr
     for path, variable in zip(traced.inputs, jaxpr.invars, strict=True):
         held = batch.get(path, REPLICATED)
         if held == REPLICATED:
@@ -110,8 +110,7 @@ def _find_read(jaxpr: Any, variable: Any, dimension: int) -> Iterator[tuple[int,
         for position, operand in enumerate(equation.invars):
             if operand is not variable:
                 continue
-            if (called := jaxprs.called_jaxpr(equation)) is not None:
-                body, _ = jaxprs.open_jaxpr(called)
+            if (body := jaxprs.called_jaxpr(equation)) is not None:
                 yield from _find_read(body, body.invars[position], dimension)
             elif equation.primitive.name in ("sharding_constraint", "convert_element_type"):
                 yield from _find_read(jaxpr, equation.outvars[0], dimension)

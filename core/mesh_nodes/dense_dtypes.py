@@ -65,7 +65,7 @@ def find_itemsizes(jaxpr: Any, platform: str) -> dict[UpdateCall, list[Itemsize]
         summed = [(size_of(variable), itemsize) for variable, itemsize in pairs if itemsize]
         return [max(summed)[1] if summed else None] * len(equation.outvars)
 
-    follow(jaxpr, [None] * len(jaxprs.open_jaxpr(jaxpr)[0].invars))
+    follow(jaxpr, [None] * len(jaxpr.invars))
     return found
 
 

@@ -17,7 +17,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, Literal
 
-from ..jax_tools import jaxprs, paths
+from ..jax_tools import paths
 from ..jax_tools.paths import Arrays, Path
 from . import partial_evaluation, state
 from .local_batch import alignment
@@ -71,7 +71,7 @@ def choose(
     nodes: Nodes,
 ) -> list[Path]:
     """Returns the outputs that `recompute` replaces, given what all nodes have anyway."""
-    calls = find_calls(jaxprs.open_jaxpr(traced.jaxpr)[0])
+    calls = find_calls(traced.jaxpr)
     required = [path for model in models for path in _in_chain(model)]
     optional = [
         path
@@ -101,7 +101,7 @@ def recompute(
     traced: TracedStep, models: list[Model], arguments: Arrays, outputs: Arrays, nodes: Nodes
 ) -> Arrays:
     """Returns the outputs that follow from those arguments and outputs that all nodes share."""
-    jaxpr, nodes = jaxprs.open_jaxpr(traced.jaxpr)[0], nodes.on_automatic_axes()
+    jaxpr, nodes = traced.jaxpr, nodes.on_automatic_axes()
     calls = find_calls(jaxpr)
     variables = dict(zip(traced.outputs, jaxpr.outvars, strict=True))
     conditions = {variables[path]: x for path, x in outputs.items() if is_condition(path)}

@@ -31,7 +31,6 @@ def repeat(turn: Callable[[list[int]], list[int]], carry: list[int]) -> list[int
 
 def follow(jaxpr: Any, inputs: list[int], rule: Rule = lambda _, bits: bits) -> list[int]:
     """Returns the bits of a jaxpr's results, given those of its inputs."""
-    jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
     bits = dict(zip(jaxpr.invars, inputs, strict=True))
 
     def read(variable: Any) -> int:

@@ -117,7 +117,7 @@ def _run_parts(task: Task, options: Options) -> tuple[DividedStep, Arrays]:
 
 
 def _run(divided: DividedStep, task: Task, options: Options) -> Arrays:
-    has_updates = bool(find_calls(task.traced.jaxpr.jaxpr))
+    has_updates = bool(find_calls(task.traced.jaxpr))
     if task.given.batch and has_updates and not divided.planned.divides_gradients:
         raise ValueError(findings.explain_equal_gradients(divided))
 

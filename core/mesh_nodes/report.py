@@ -141,7 +141,7 @@ def measure_traffic(
             "knows which devices belong to each node."
         )
     jaxpr, lower = _trace(step, arguments, keywords)
-    noted = notes.read(jaxpr.jaxpr)
+    noted = notes.read(jaxpr)
     separate = next((x for x in noted if isinstance(x, notes.SeparateMesh)), None)
     if separate is None or (mesh is not None and mesh.axis_names != separate.names):
         lowered = lower()
@@ -149,7 +149,7 @@ def measure_traffic(
         mesh = separate_devices.make_mesh(separate)
         arguments, keywords = jax.tree.map(lambda x: _move_type(x, mesh), (arguments, keywords))
         jaxpr, lowered = _lower_separately(step, arguments, keywords, mesh)
-        noted = notes.read(jaxpr.jaxpr)
+        noted = notes.read(jaxpr)
     if axis_name == "learner":
         axis_name = next((x.name for x in noted if isinstance(x, notes.SlowAxis)), axis_name)
     nodes = None if mesh is None else Nodes(mesh, axis_name)

@@ -146,7 +146,7 @@ def per_node(
                 "`summed` must name results of the step by their pytree keys, got the unknown "
                 f"keys {sorted(unknown)}."
             )
-        updates = find_calls(traced.jaxpr.jaxpr)
+        updates = find_calls(traced.jaxpr)
         nodes = _agree_on_nodes(given_nodes, axis_name, list(updates), call.arrays)
         if nodes.share_devices:
             notes.note(nodes.describe_separate_mesh())

@@ -28,7 +28,7 @@ def attach(jaxpr: Any, inputs: Sequence[Path], batch: Collection[Path]) -> Any:
         inputs: the paths of its arguments, in their order.
         batch: the paths of the examples; empty if the step makes its own.
     """
-    calls = [call for call in find_calls(jaxpr.jaxpr) if call.is_diloco]
+    calls = [call for call in find_calls(jaxpr) if call.is_diloco]
     if not calls:
         return jaxpr
     names = {name for call in calls for name in call.names}

@@ -24,7 +24,6 @@ from jax.extend.core import Jaxpr, JaxprEqn, jaxprs_in_params
 
 from ..files import text_table
 from ..jax_tools import jaxprs
-from ..jax_tools.jaxprs import open_jaxpr
 from ..jax_tools.trees import named_leaves
 from .policy import Policy, is_quantized, weight_paths
 from .policy import site_of as site_of
@@ -108,7 +107,7 @@ def audit(
     quantizers = weight_paths(policy, params)
     # A mark spells a path with dots, since slashes separate name scopes; this maps it back.
     paths = {path.replace("/", "."): path for path, _ in named_leaves(params)}
-    program, _ = open_jaxpr(jax.make_jaxpr(function)(*arguments))
+    program = jax.make_jaxpr(function)(*arguments)
     products = _merge(_products(program, paths))
     _check_weights(products, quantizers, allow_unused)
     _check_activations(products, policy, sites)

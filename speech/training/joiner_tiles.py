@@ -125,7 +125,7 @@ def _trace_for_tiles(
 
     # A scan sums a constant's gradient in the constant's dtype. So half-precision arrays enter the
     # scan as float32, and are cast back inside it.
-    _, constants = jaxprs.open_jaxpr(jaxpr)
+    constants = jaxpr.consts
     in_float32 = {id(x): x.astype(jnp.float32) for x in constants if _is_traced_half_precision(x)}
 
     def restore_dtype(variable: Any, value: Any) -> Any:

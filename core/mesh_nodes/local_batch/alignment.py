@@ -43,14 +43,14 @@ def inline_calls(closed: Any) -> FlatJaxpr:
         equations.append(equation.replace(operands, results, source_info=source))
         return results
 
-    inputs = list(jaxprs.open_jaxpr(closed)[0].invars)
+    inputs = list(closed.invars)
     outputs = jaxprs.interpret(closed, inputs, functools.partial(add, None), rename_constant)
     return FlatJaxpr(list(constants), list(constants.values()), inputs, equations, outputs)
 
 
 def find_counterparts(part: Any, whole: Any, site: Site = ()) -> Counterparts:
     """Pairs the equations of two jaxprs, at any depth."""
-    own, others = (jaxprs.open_jaxpr(x)[0].eqns for x in (part, whole))
+    own, others = part.eqns, whole.eqns
     counterparts = {}
     for position, other in _match(own, others):
         counterparts[*site, position] = other

@@ -69,7 +69,6 @@ class Analysis:
         self, jaxpr: Any, inputs: Sequence[Growth], around: control_flow.Context
     ) -> dict[Any, Growth]:
         """Returns the growth of each variable of a jaxpr."""
-        jaxpr, _ = jaxprs.open_jaxpr(jaxpr)
         found = dict(zip(jaxpr.invars, inputs, strict=True))
         found |= dict.fromkeys(jaxpr.constvars, Growth(Source.LITERALS))
         for position, equation in enumerate(jaxpr.eqns):
@@ -99,7 +98,7 @@ class Analysis:
     def _results(
         self, body: Any, whole: Any, inputs: Sequence[Growth], context: control_flow.Context
     ) -> list[Growth]:
-        own, others = (jaxprs.open_jaxpr(x)[0].outvars for x in (body, whole))
+        own, others = body.outvars, whole.outvars
         return self._read(own, others, self.follow(body, inputs, context))
 
     def _read(
@@ -264,7 +263,7 @@ def scans_steps(equation: JaxprEqn) -> bool:
     """Tells whether an equation is a scan whose iterations update the weights."""
     if equation.primitive.name != "scan":
         return False
-    return bool(find_calls(jaxprs.open_jaxpr(equation.params["jaxpr"])[0]))
+    return bool(find_calls(equation.params["jaxpr"]))
 
 
 def differs(part: Any, whole: Any) -> bool:
@@ -276,7 +275,7 @@ def differs(part: Any, whole: Any) -> bool:
 
 def _find_extreme(scan: JaxprEqn, index: int) -> str | None:
     """Returns "max" or "min" if that is how each iteration updates an array of the carry."""
-    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    body = scan.params["jaxpr"]
     _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
     latest = carry[index]
     for equation in body.eqns:

@@ -69,10 +69,9 @@ class _Analysis:
     def __init__(self, counterparts: Counterparts):
         self._counterparts = counterparts
 
-    def follow(self, closed: Any, inputs: Sequence[Uses], around: Site) -> list[Uses]:
+    def follow(self, jaxpr: Any, inputs: Sequence[Uses], around: Site) -> list[Uses]:
         """Returns the uses of a jaxpr's results."""
-        jaxpr, values = jaxprs.open_jaxpr(closed)
-        constants = dict(zip(jaxpr.constvars, values, strict=False))
+        constants = dict(zip(jaxpr.constvars, jaxpr.consts, strict=False))
         found = dict(zip(jaxpr.invars, inputs, strict=True))
 
         def read(own: Any, other: Any) -> Uses:

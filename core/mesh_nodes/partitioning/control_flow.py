@@ -237,7 +237,7 @@ def _divided_scan(
 
 def _find_kept(scan: JaxprEqn) -> list[bool]:
     """Tells for each array of a carry whether it never changes, as the gradient of a total."""
-    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    body = scan.params["jaxpr"]
     _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
     return [before is after for before, after in zip(carry, body.outvars, strict=False)]
 
@@ -250,13 +250,13 @@ def _find_gradients(body: Any, context: Context) -> list[bool]:
             return frozenset(["gradient"])
         return NO_LABELS.union(*operands)
 
-    inputs = [NO_LABELS] * len(jaxprs.open_jaxpr(body)[0].invars)
+    inputs = [NO_LABELS] * len(body.invars)
     return [bool(labels) for labels in propagate(body, inputs, visit)]
 
 
 def _only_accumulates(scan: JaxprEqn) -> bool:
     """Tells whether the order of iterations is of no account: they only add floats to the carry."""
-    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    body = scan.params["jaxpr"]
     is_pure = not body.effects and not find_calls(body)
     carry = zip(_find_kept(scan), find_totals(scan), body.outvars, strict=False)
     return is_pure and all(is_kept or (is_total and is_float(x)) for is_kept, is_total, x in carry)
@@ -264,7 +264,7 @@ def _only_accumulates(scan: JaxprEqn) -> bool:
 
 def find_totals(scan: JaxprEqn) -> list[bool]:
     """Tells for each array of a carry whether the iterations only add to it."""
-    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    body = scan.params["jaxpr"]
     _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
     read = [*(x for equation in body.eqns for x in equation.invars), *body.outvars]
     num_uses = collections.Counter(map(id, read))

@@ -60,7 +60,7 @@ def plan_step(
     local = local_sums.choose(survey.uses)
 
     times = _CHEAPEST
-    if any(call.weights_vary for call in find_calls(jaxprs.open_jaxpr(jaxpr)[0])):
+    if any(call.weights_vary for call in find_calls(jaxpr)):
         lazy = Planner(nodes, batch_sizes, local, local_metrics, times=None)
         lazy.plan(jaxpr, values, control_flow.Context())
         times = timing.choose(lazy.needs)
@@ -99,8 +99,7 @@ class Planner:
         self, jaxpr: Any, inputs: Sequence[Value], around: control_flow.Context
     ) -> tuple[Plan, list[Value]]:
         """Plans a jaxpr, and returns the values of its results too."""
-        opened, constants = jaxprs.open_jaxpr(jaxpr)
-        readers = [*(equation.invars for equation in opened.eqns), opened.outvars]
+        readers = [*(equation.invars for equation in jaxpr.eqns), jaxpr.outvars]
         num_uses = collections.Counter(id(x) for variables in readers for x in variables)
         instructions: list[Instruction] = []
 
@@ -123,7 +122,8 @@ class Planner:
             return Value(known=positions.of_constant(constant))
 
         results = jaxprs.interpret(jaxpr, inputs, plan_next, of_constant)
-        return Plan(opened, constants, instructions, [(x.held,) for x in results]), results
+        result_routes = [(x.held,) for x in results]
+        return Plan(jaxpr, list(jaxpr.consts), instructions, result_routes), results
 
     def convert(
         self, value: Value, variable: Any, wanted: Distribution | None, equation: JaxprEqn

@@ -228,11 +228,11 @@ class Call:
     def _with_other_matrices(self, closed: Any) -> tuple[FlatProgram, list[str]]:
         """Returns a call as a program of all its matrices, also those that it has closed over."""
         keys = {id(x): key for key, x in self._list_other_matrices().items()}
-        constants = dict(zip(closed.jaxpr.constvars, closed.consts, strict=True))
+        constants = dict(zip(closed.constvars, closed.consts, strict=True))
         matrices = {variable: keys[id(x)] for variable, x in constants.items() if id(x) in keys}
         constants = {variable: x for variable, x in constants.items() if variable not in matrices}
-        inputs = [*closed.jaxpr.invars, *matrices]
-        program = FlatProgram([*constants], [*constants.values()], inputs, closed.jaxpr.eqns, [])
+        inputs = [*closed.invars, *matrices]
+        program = FlatProgram([*constants], [*constants.values()], inputs, closed.eqns, [])
         return program, [*self._views, *matrices.values()]
 
     def _search(self, program: FlatProgram, keys: Sequence[str]) -> None:

@@ -24,7 +24,7 @@ from jax.extend.core import JaxprEqn
 
 from ...guards import user_warnings
 from ...jax_tools import varying
-from ...jax_tools.jaxprs import PLAIN_CALLS, REFERENCE, called_jaxpr, interpret, open_jaxpr
+from ...jax_tools.jaxprs import PLAIN_CALLS, REFERENCE, called_jaxpr, interpret
 from ..granularity import TENSOR
 from ..quantizer import Params
 from . import products
@@ -44,7 +44,7 @@ def is_reference(equation: JaxprEqn) -> bool:
 
 def calls_reference(closed: Any) -> bool:
     """Tells whether a jaxpr has such an equation."""
-    return any(map(is_reference, open_jaxpr(closed)[0].eqns))
+    return any(map(is_reference, closed.eqns))
 
 
 def freeze_weights(stored: Mapping[str, Stored]) -> dict[str, Stored]:

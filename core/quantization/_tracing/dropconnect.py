@@ -23,7 +23,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.extend.core import JaxprEqn
 
-from ...jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, open_jaxpr
+from ...jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr
 from .operands import Dropout, WeightView, is_matrix, is_tracked
 
 
@@ -62,7 +62,7 @@ def may_mask(equation: Any) -> bool:
     if not isinstance(equation, JaxprEqn):
         return False
     if equation.primitive.name in PLAIN_CALLS:  # such as `jnp.where`
-        steps = open_jaxpr(called_jaxpr(equation))[0].eqns
+        steps = called_jaxpr(equation).eqns
         return any(step.primitive.name == "select_n" for step in steps)
     # `pvary` only marks an array as varying across the devices of a `shard_map`.
     return equation.primitive.name in ("select_n", "pvary")

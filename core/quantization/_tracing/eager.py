@@ -161,11 +161,10 @@ class WeightTrace(Trace):
 
     def _evaluate(self, function: Callable[..., Any], *operands: Any) -> list[Any]:
         """Traces `function` to a jaxpr, and has the evaluator run it on the tracked weights."""
-        closed = jax.make_jaxpr(function)(*operands)
-        jaxpr = closed.jaxpr
+        jaxpr = jax.make_jaxpr(function)(*operands)
         # What the function closed over may be weights too, so it becomes the first inputs.
         inputs = [*jaxpr.constvars, *jaxpr.invars]
-        arrays = *closed.consts, *operands
+        arrays = *jaxpr.consts, *operands
         program = FlatProgram(
             constvars=[], consts=[], invars=inputs, eqns=jaxpr.eqns, outvars=jaxpr.outvars
         )

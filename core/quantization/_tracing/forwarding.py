@@ -7,7 +7,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn, Literal
 
-from ...jax_tools.jaxprs import CALLS, called_jaxpr, open_jaxpr, split_scan
+from ...jax_tools.jaxprs import CALLS, called_jaxpr, split_scan
 
 
 def find_forwarded(equation: JaxprEqn) -> dict[int, int]:
@@ -40,8 +40,7 @@ def find_forwarded(equation: JaxprEqn) -> dict[int, int]:
     return {}
 
 
-def _of_body(closed: Any) -> dict[int, int]:
-    jaxpr, _ = open_jaxpr(closed)
+def _of_body(jaxpr: Any) -> dict[int, int]:
     places = {variable: place for place, variable in enumerate(jaxpr.invars)}
 
     def is_input(variable: Any) -> bool:

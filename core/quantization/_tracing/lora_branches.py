@@ -20,7 +20,7 @@ import jax
 import numpy as np
 from jax.extend.core import JaxprEqn, Var
 
-from ...jax_tools.jaxprs import called_jaxpr, open_jaxpr, split_scan, split_while
+from ...jax_tools.jaxprs import called_jaxpr, split_scan, split_while
 from . import products, views
 
 _SUMS = ("add", "add_any", "sub", "scatter-add")
@@ -83,7 +83,7 @@ def find_branches(jaxpr: Any, weights: Mapping[int, str]) -> set[Branch]:
     """Returns the adapters of a program; `weights` are the names of its matrices, by position."""
     inputs = [
         _of_weight(weights[position]) if position in weights else _Flow(origins=frozenset({x}))
-        for position, x in enumerate(open_jaxpr(jaxpr)[0].invars)
+        for position, x in enumerate(jaxpr.invars)
     ]
     finder = _Finder()
     finder.follow(jaxpr, inputs)
@@ -96,10 +96,9 @@ class _Finder:
     def __init__(self) -> None:
         self.branches: set[Branch] = set()
 
-    def follow(self, closed: Any, inputs: Sequence[_Flow]) -> list[_Flow]:
+    def follow(self, jaxpr: Any, inputs: Sequence[_Flow]) -> list[_Flow]:
         """Returns the flows of a jaxpr's outputs."""
-        jaxpr, constants = open_jaxpr(closed)
-        flows = dict(zip(jaxpr.constvars, map(_of_constant, constants), strict=True))
+        flows = dict(zip(jaxpr.constvars, map(_of_constant, jaxpr.consts), strict=True))
         flows |= zip(jaxpr.invars, inputs, strict=True)
 
         def read(variable: Any) -> _Flow:

@@ -12,7 +12,6 @@ from typing import Any
 
 import jax
 
-from ...jax_tools.jaxprs import open_jaxpr
 from .lora import Adapter, have_same_scale
 from .operands import WeightView
 from .reader.interpreter import Reader
@@ -60,7 +59,7 @@ def check_call(program: Any, keys: Sequence[str], weights: Mapping[str, Any]) ->
     }
     if not merged:
         return
-    types = [variable.aval for variable in open_jaxpr(program)[0].invars]
+    types = [variable.aval for variable in program.invars]
     tracked_keys = {*merged, *list_merged_factors(weights)}
     shapes = {
         key: like.shape for key, like in zip(keys, types, strict=False) if key in tracked_keys

@@ -15,7 +15,7 @@ from typing import Any
 
 from jax.extend.core import JaxprEqn
 
-from ...jax_tools.jaxprs import called_jaxpr, interpret, open_jaxpr, split_while
+from ...jax_tools.jaxprs import called_jaxpr, interpret, split_while
 from . import products
 from .editions import Edition
 from .selections import COMPARISONS, SELECTIONS
@@ -46,7 +46,7 @@ class _Flow:
 
 def search_routers(jaxpr: Any, names: Sequence[str], edition: Edition) -> list[str]:
     """Lists the routers of a function whose first arguments are the parameters with these names."""
-    arguments = open_jaxpr(jaxpr)[0].invars
+    arguments = jaxpr.invars
     shapes = {name: _shape(argument) for name, argument in zip(names, arguments, strict=False)}
     # Each matrix starts as a weight that depends on itself; other arguments carry no facts.
     flows = [_Flow()] * len(arguments)
@@ -83,7 +83,7 @@ class _Search:
         name, options = equation.primitive.name, equation.params
         # One pass through a loop is enough, since a router and its experts share an iteration.
         body = options["jaxpr"] if name in ("scan", "shard_map") else called_jaxpr(equation)
-        if body is not None and len(open_jaxpr(body)[0].invars) == len(operands):
+        if body is not None and len(body.invars) == len(operands):
             return self.follow(body, operands)
         if name == "while":
             _, constants, carry = split_while(options, operands)

@@ -13,7 +13,6 @@ from jax.core import Tracer
 from jax.interpreters import partial_eval
 
 from ...jax_tools import current_trace
-from ...jax_tools.jaxprs import open_jaxpr
 from ...kernels.matmul.layout import PackedCodes
 from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
@@ -241,18 +240,18 @@ class Traced:
 
     def list_closed_over_shapes(self) -> list[tuple[int, ...]]:
         """Lists the shapes of the float JAX arrays that are neither parameters nor inputs."""
-        _, constants = open_jaxpr(self._program.jaxpr)
+        constants = self._program.jaxpr.consts
         arrays = [x for x in constants if isinstance(x, jax.Array) and id(x) not in self._input_ids]
         return [x.shape for x in arrays if jnp.issubdtype(x.dtype, jnp.floating)]
 
     def list_other_vectors(self) -> list[Any]:
         """Lists the vectors among the inputs and in the closure, such as batch statistics."""
-        _, constants = open_jaxpr(self._program.jaxpr)
+        constants = self._program.jaxpr.consts
         return [x for x in (*constants, *self._inputs) if jnp.ndim(x) == 1 and not is_key(x)]
 
     def list_read_shapes(self) -> list[tuple[int, ...]]:
         """Lists the shapes of the inputs and constants on which the function's results depend."""
-        jaxpr, _ = open_jaxpr(self._program.jaxpr)
+        jaxpr = self._program.jaxpr
         needed, _ = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars), instantiate=True)
         read = {id(x) for equation in needed.eqns for x in equation.invars}
         # The jaxpr's first arguments are the parameters, which are left out.

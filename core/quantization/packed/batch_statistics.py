@@ -18,7 +18,6 @@ import jax.numpy as jnp
 from jax.interpreters import partial_eval
 
 from ...guards import user_warnings
-from ...jax_tools.jaxprs import open_jaxpr
 from ...jax_tools.trees import named_leaves
 from .._tracing.arguments import is_array, split_static
 from .._tracing.recipes import abridge
@@ -146,7 +145,7 @@ def _find_read_norms(
 
     axes = [(name, 1) for name in {*jax.tree.leaves([norm.axis_name for norm in norms])}]
     try:
-        jaxpr, _ = open_jaxpr(jax.make_jaxpr(run, axis_env=axes)(statistics, shapes))
+        jaxpr = jax.make_jaxpr(run, axis_env=axes)(statistics, shapes)
     except Exception:  # The user's code need not run in this mode, or outside its transformations.
         return {norm.path for norm in norms}
     _, is_read = partial_eval.dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))

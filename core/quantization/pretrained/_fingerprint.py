@@ -15,7 +15,7 @@ import numpy as np
 from jax.extend.core import Literal
 
 from ...jax_tools import global_arrays
-from ...jax_tools.jaxprs import open_jaxpr, walk
+from ...jax_tools.jaxprs import walk
 
 _ADDRESS = re.compile(r"0x[0-9a-f]+")
 
@@ -34,8 +34,7 @@ def of_jaxpr(jaxpr: Any) -> str:
     """Digests the operations of a traced function, their connections and their constants."""
 
     @functools.cache  # The layers of a model often share their jitted functions.
-    def describe_jaxpr(closed: Any) -> str:
-        inner, constants = open_jaxpr(closed)
+    def describe_jaxpr(inner: Any) -> str:
         results = (equation.outvars for equation in inner.eqns)
         variables = [*itertools.chain(inner.constvars, inner.invars, *results)]
         numbers = {variable: number for number, variable in enumerate(variables)}
@@ -43,7 +42,7 @@ def of_jaxpr(jaxpr: Any) -> str:
         def identify(operand: Any) -> Any:
             return of_array(operand.val) if isinstance(operand, Literal) else numbers[operand]
 
-        steps: list[Any] = [*map(of_array, constants), *map(_describe_type, variables)]
+        steps: list[Any] = [*map(of_array, inner.consts), *map(_describe_type, variables)]
         for equation in inner.eqns:
             options = describe_option(equation.params)
             steps.append((equation.primitive.name, options, [*map(identify, equation.invars)]))

@@ -15,7 +15,7 @@ from jax.extend.core import JaxprEqn, Literal, Var
 from jax.sharding import Sharding
 
 from ....jax_tools import call_rewrites
-from ....jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, interpret, open_jaxpr
+from ....jax_tools.jaxprs import PLAIN_CALLS, called_jaxpr, interpret
 
 
 class FlatProgram(NamedTuple):
@@ -76,7 +76,7 @@ def inline_calls(
         equations.append(equation.replace(invars=operands, outvars=results, source_info=source))
         return results
 
-    inputs = list(open_jaxpr(closed)[0].invars)
+    inputs = list(closed.invars)
     with source_info_util.reset_name_stack():
         outputs = interpret(closed, inputs, add, keep_constant)
     needed = drop_unused(equations, outputs)
@@ -93,7 +93,7 @@ def _is_softmax(closed: Any) -> bool:
 
     Its custom derivative equals the ordinary one, and only saves memory.
     """
-    source = open_jaxpr(closed)[0].debug_info
+    source = closed.debug_info
     is_of_jax = Path(source.func_filename or "").is_relative_to(Path(jax.__file__).parent)
     return is_of_jax and source.func_name == "_softmax"
 

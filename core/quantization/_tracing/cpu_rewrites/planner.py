@@ -9,7 +9,7 @@ from typing import Any
 from jax.extend.core import JaxprEqn
 
 from ....jax_tools.guarded_softmax import is_guarded_softmax
-from ....jax_tools.jaxprs import called_jaxpr, open_jaxpr
+from ....jax_tools.jaxprs import called_jaxpr
 from ....kernels.cpp import calls
 from .inlining import is_plain_call
 
@@ -56,7 +56,7 @@ def _has_exponential(closed: Any) -> bool:
         equation.primitive.name == "exp"
         or is_guarded_softmax(equation)
         or any(map(_has_exponential, _bodies(equation)))
-        for equation in open_jaxpr(closed)[0].eqns
+        for equation in closed.eqns
     )
 
 

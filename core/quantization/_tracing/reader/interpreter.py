@@ -27,7 +27,6 @@ from ....jax_tools.jaxprs import (
     bind,
     called_jaxpr,
     interpret,
-    open_jaxpr,
 )
 from .. import (
     dropconnect,
@@ -205,5 +204,5 @@ def _has_product(closed: Any) -> bool:
     return any(
         equation.primitive.name in products.KINDS
         or (equation.primitive.name in PLAIN_CALLS and _has_product(called_jaxpr(equation)))
-        for equation in open_jaxpr(closed)[0].eqns
+        for equation in closed.eqns
     )
