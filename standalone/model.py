@@ -51,9 +51,10 @@ _SOURCES = (
     "core/quantization",
     "core/onnx_graphs",
     "core/depthwise.py",
+    "core/jax_tools",
     "core/kernels",
     "core/layers",
-    "core/programs/compiled.py",
+    "core/programs",
 )
 _READERS = {"texts": TextReader, "images": ImageReader, "sounds": SoundReader}
 
