@@ -175,7 +175,7 @@ import pathlib, sys
 modules = [module for name, module in sys.modules.items() if name.split(".")[0] == "gossamer"]
 print(sum(pathlib.Path(module.__file__).read_bytes().count(b"\\n") for module in modules))
 """
-MOST_IMPORTED_LINES = 27_500  # a little more than today, so that only a new dependency exceeds it
+MOST_IMPORTED_LINES = 27_000  # a little more than today, so that only a new dependency exceeds it
 NUMBER_OF_BYTES = """
 traffic = gossamer.measure_traffic(step, replicas, x[batch], y[batch], mesh=mesh, axis_name="site")
 sent, dense = round(traffic.num_bytes), round(traffic.dense_bytes)

@@ -17,7 +17,8 @@ REASONS = {
         scalecom sparse_adamw sparse_sgd straight_through train_step
     """,
     "Host only: they map or place arrays over devices themselves.": """
-        across_nodes average core.learners core.processes count_skipped from_dense make_mesh
+        across_nodes average core.learners.learner_sharding core.learners.place core.processes
+        count_skipped from_dense make_mesh
         mean_model measure_traffic parallelize per_node physics.spins.spread replicate
         testing.assert_same_as_loop testing.assert_same_first_step testing.assert_same_model
         testing.assert_same_on_devices testing.assert_same_training testing.assert_sends_at_most
