@@ -20,7 +20,7 @@ export UV_PYTHON_DOWNLOADS := never
 help:
 	@echo "make demo    train with sparse gradients, gossip and 4-bit QAT, and write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
-	@echo "make test-slow      run the second tier"
+	@echo "make test-slow      run the second tier, as CI does"
 	@echo "make test-share     run this commit's share of the third tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
 	@echo "make test-transforms   run all tiers of gossip, compression and straight_through"

@@ -120,16 +120,6 @@ def skipped_diagnostics() -> Iterator[list[str]]:
     assert not messages
 
 
-@pytest.fixture(autouse=True)
-def first_tier_packages(request) -> Iterator[None]:
-    """Hides from the first tier what `make test` does not install, since CI runs it with more."""
-    with pytest.MonkeyPatch.context() as patch:
-        if not request.node.get_closest_marker("slow"):
-            for package in "ray", "pocketsphinx":
-                patch.setitem(sys.modules, package, None)
-        yield
-
-
 @pytest.fixture
 def key() -> jax.Array:
     """The fixed random key of a test."""

@@ -217,7 +217,7 @@ def test_the_testing_guides_test_passes_in_a_file_of_its_own(tmp_path):
     assert "1 passed" in run_as_typed(command, tmp_path)
 
 
-# CI runs the first tier itself, and the installations need a package index.
+# CI runs `make test` itself, and the installations need a package index.
 NOT_RUN = "make test", "source ", "pip install"
 # The speech example trains for up to half an hour, too long for a share of CI. A small form of it,
 # in speech_system_test.py, stays in the shares.

@@ -5,7 +5,8 @@
 A case's share depends on its name alone. Cases that are marked `on_demand` are in no share.
 
 Cases take from a second to minutes, so a share is cut by time: when its budget is spent, the cases
-that have not started are skipped. Their order depends on the whole commit, so each gets its turn.
+that have not started are skipped, except those of the three transforms. The order depends on the
+whole commit, so each case gets its turn.
 """
 
 import time
@@ -15,9 +16,7 @@ import pytest
 from .sampling import shuffle_key
 
 NUM_SHARES = 64  # Each then has about 110 cases, of which half test the three transforms.
-# How long after the collection a case may still start. The three transforms get the longer budget,
-# which only an unusually costly share should use up.
-BUDGET_SECONDS, TRANSFORMS_BUDGET_SECONDS = 60, 240
+BUDGET_SECONDS = 120  # after the collection, within which the other cases may start
 # Words in the paths of the tests of fake quantization, gossip and gradient compression.
 TRANSFORMS = (
     "conventions",
@@ -60,7 +59,7 @@ def pytest_runtest_setup(item):
     config = item.config
     if config.getoption("share") is None or config.getoption("whole_share"):
         return
-    if time.monotonic() - config.stash[START] > find_budget(item):
+    if time.monotonic() - config.stash[START] > BUDGET_SECONDS and not checks_a_transform(item):
         pytest.skip(OUT_OF_TIME)
 
 
@@ -71,8 +70,7 @@ def find_share(item):
     return int.from_bytes(shuffle_key(item.nodeid)) % NUM_SHARES
 
 
-def find_budget(item):
-    """Returns the seconds after which a case of a share no longer starts."""
+def checks_a_transform(item):
+    """Tells whether a case is of one of the three transforms, and so runs whatever the time."""
     path = item.nodeid.partition("::")[0]
-    tests_a_transform = any(word in path for word in TRANSFORMS)
-    return TRANSFORMS_BUDGET_SECONDS if tests_a_transform else BUDGET_SECONDS
+    return any(word in path for word in TRANSFORMS)

@@ -61,8 +61,7 @@ def test_commits_of_one_share_order_it_differently():
         ("speech", 0, False, True),
         ("speech", rotation.BUDGET_SECONDS + 1, False, False),
         ("speech", rotation.BUDGET_SECONDS + 1, True, True),
-        ("core/gossip", rotation.BUDGET_SECONDS + 1, False, True),
-        ("core/gossip", rotation.TRANSFORMS_BUDGET_SECONDS + 1, False, False),
+        ("core/gossip", 100 * rotation.BUDGET_SECONDS, False, True),
     ],
 )
 def test_a_case_starts_only_within_its_budget(folder, seconds, whole, starts, monkeypatch):
