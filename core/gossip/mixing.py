@@ -146,7 +146,7 @@ def choose(
 
 def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
     """Raises unless the axis has `num_learners` replicas, each with its own copy of `params`."""
-    if isinstance(axis_name, tuple):  # JAX 0.10.2 cannot permute over several axes.
+    if isinstance(axis_name, tuple):  # `jax.vmap` cannot permute over several axes.
         raise ValueError(
             f"gossip runs over one axis, got `axis_name={axis_name}`. To gossip among all devices, "
             "create a mesh with a single axis, or nest one `dpsgd` for each axis."

@@ -55,7 +55,7 @@ def mean(arrays: list[jax.Array], axis_name: str) -> tuple[list[jax.Array], list
 def mean_of_vector(vector: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
     """Returns the mean of one vector over the replicas, and this replica's contribution."""
     if surroundings.are_simulated(axis_name):
-        # Under `jax.vmap`, JAX 0.10 returns a wrong shape from an all-to-all of an unbatched array.
+        # Under `jax.vmap`, an all-to-all of an unbatched array has a wrong shape (jax 0.12.2).
         # This `where` changes no value, but its dependence on the axis index batches the vector.
         vector = jnp.where(jax.lax.axis_index(axis_name) >= 0, vector, 0)
     (means,), (sent,) = mean([vector], axis_name)

@@ -34,7 +34,7 @@ def mean_of_vector(vector: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Ar
     trees.refuse_complex([vector], "1-bit communication")
     if surroundings.are_simulated(axis_name):
         # The same values, but batched even if all replicas have the same weights: under `jax.vmap`
-        # an all-to-all of an array that is not batched gives a wrong shape (jax 0.10).
+        # an all-to-all of an array that is not batched gives a wrong shape (jax 0.12.2).
         vector = jnp.where(jax.lax.axis_index(axis_name) >= 0, vector, 0)
     blocks = jnp.pad(vector, (0, -vector.size % BLOCK)).reshape(-1, BLOCK)
     exchange = functools.partial(_exchange, axis_name=axis_name)

@@ -22,8 +22,7 @@ stream is bit j mod 8, counted from the lowest, of byte j div 8.  In groups of w
     4 bits   2 codes in 1 byte    q0 | q1 << 4
     8 bits   1 code in 1 byte     q0
 
-Zero codes fill the last group.  ``jnp.int4`` is never stored: on a CPU it takes a byte for each
-element (jax 0.10.2), and ``numpy.savez`` loses the dtype.
+Zero codes fill the last group.  ``jnp.int4`` is never stored: ``numpy.savez`` loses the dtype.
 """
 
 import functools

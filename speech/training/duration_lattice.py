@@ -59,11 +59,8 @@ def duration_loss(
     alphas = _scan_diagonals(Arcs(_by_diagonal(blanks), _by_diagonal(labels)))
     # The end (T, U) lies on the anti-diagonal T + U.
     ends, last_nodes = (lengths + label_lengths).ravel(), label_lengths.ravel()
-    # A mask selects it. The gradient of a batched gather would be a transposed scatter with batch
-    # dimensions, at which the compiler of jax 0.10 aborts on several GPUs (openxla/xla#44890).
-    diagonals, nodes, _ = jnp.indices(alphas.shape, sparse=True)
-    is_end = (diagonals == ends[None, None]) & (nodes == last_nodes[None, None])
-    log_likelihood = jnp.where(is_end, alphas, 0).sum((0, 1))
+    read_end = jax.vmap(lambda alpha, end, node: alpha[end, node], in_axes=(2, 0, 0))
+    log_likelihood = read_end(alphas, ends, last_nodes)
     return jnp.where(log_likelihood > DEAD / 2, jnp.maximum(-log_likelihood, 0), -FLOOR)
 
 

@@ -51,8 +51,8 @@ def bind(
     if _has_body(equation):
         return _bind_with_body(equation, operands, nodes, is_whole)
     if is_whole and (name == "dynamic_update_slice" or name.startswith("scatter")):
-        # The XLA of jax 0.10 merges a write with the slices before it, and gets the result wrong
-        # along a sharded dimension: `roll(x, 1).at[0].set(0)` takes an element of the wrong node.
+        # Up to jax 0.11.2, XLA merges a write with the slices before it, and gets the result wrong
+        # along a sharded dimension, as in `x.at[2:7].set(x[:5]).at[0].set(0)`. 0.12.2 does not.
         operands = jax.lax.optimization_barrier(list(operands))
     run = functools.partial(jaxprs.bind, without_types(equation))
     if name in _SENDING_UNDER_VMAP and not is_whole:
