@@ -63,15 +63,6 @@ def open_fetched(
     return read.decode(index, fetched, crop_size)
 
 
-def open_folder(
-    path: str | os.PathLike[str],
-    data_dir: str | os.PathLike[str],
-    on_error: Literal["raise", "skip"],
-) -> Opened:
-    """Prepares a folder of images unless it is prepared, and opens it; see `stored_sets.folder`."""
-    return open_with_rows(path, data_dir, on_error)[0]
-
-
 def open_with_rows(
     path: str | os.PathLike[str],
     data_dir: str | os.PathLike[str],
@@ -79,7 +70,7 @@ def open_with_rows(
     rules: ImageRules = CURRENT_RULES,
     held_out: Sequence[str] | None = None,
 ) -> tuple[Opened, list[Row]]:
-    """Opens a folder as `open_folder` does, and lists the file of each record, in their order."""
+    """Prepares a folder of images if need be, opens it, and lists each record's file in order."""
     path = pathlib.Path(path).resolve()
     rows = list_images(path, rules, held_out)
     name = f"{path.name}-{_digest(rows, on_error, rules)}"

@@ -42,8 +42,6 @@ from .policy import Policy, low_bits, site_of, with_defaults_of_0_10
 
 _serialization.register()
 
-LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # a released name
-
 
 @dataclasses.dataclass(frozen=True)
 class QuantizedNetwork:
