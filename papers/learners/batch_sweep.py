@@ -28,32 +28,55 @@ CAPTION = (
 MISSING, FAILED = "-", "failed"
 
 _SHIFT = 1.07  # factor on the batch axis, from one scheme's marks to the next one's
+_Outcomes = tuple[int, ...]  # for each rate, the number of splits on which a scheme converges
 
 
 def judge(records: Records, scheme: str) -> str:
-    """Says whether a gossip scheme's claim holds; no verdict rests on a missing trial."""
-    needed = [
-        trial
-        for trial in list_trials()
-        if trial.segments == max(SEGMENTS) and trial.scheme in (CONTROL, scheme)
-    ]
-    if num_missing := sum(trial not in records for trial in needed):
-        return f"**no verdict yet**: {num_missing} of its {len(needed)} trials are missing"
+    """Says whether a gossip scheme's claim holds, once no missing trial can change the answer."""
+    controls, rivals = (_list_possible_outcomes(records, x) for x in (CONTROL, scheme))
+    possible = list(itertools.product(controls, rivals))
+    verdicts = {_decide(*outcomes) for outcomes in possible}
+    if len(verdicts) > 1:
+        missing = [x for x in list_missing(records) if x.segments == max(SEGMENTS)]
+        num_missing = sum(x.scheme in (CONTROL, scheme) for x in missing)
+        needed = 2 * len(RATES) * SPLITS
+        return f"**no verdict yet**: {num_missing} of its {needed} trials are missing"
 
-    controls, rivals = ([_outcomes(records, x, rate) for rate in RATES] for x in (CONTROL, scheme))
-    always, never = {True}, {False}
-    if always not in controls or never not in controls:
-        return f"**{Verdict.UNDECIDED}**: the rates do not enclose the limit of synchronous SGD"
-    pairs = list(zip(controls, rivals, strict=True))
-    rescues, ruins = pairs.count((never, always)), pairs.count((always, never))
-    verdict = Verdict.SHOWN if rescues > ruins else Verdict.NOT_SHOWN
+    (verdict,) = verdicts
+    if verdict == Verdict.UNDECIDED:
+        return f"**{verdict}**: the rates do not enclose the limit of synchronous SGD"
+    rescues, ruins = map(_describe_range, zip(*(_count(*x) for x in possible), strict=True))
     return f"**{verdict}**: it rescues {rescues} of {len(RATES)} rates, and ruins {ruins}"
 
 
-def _outcomes(records: Records, scheme: str, rate: float) -> set[bool]:
-    """Returns whether the splits converged at the largest batch."""
-    trials = (Trial(max(SEGMENTS), scheme, rate, split) for split in range(SPLITS))
-    return {records[trial]["result"]["converged"] for trial in trials}
+def _list_possible_outcomes(records: Records, scheme: str) -> list[_Outcomes]:
+    """Returns a scheme's outcomes at the largest batch, for every result of its missing trials."""
+
+    def at(rate: float) -> range:
+        trials = (Trial(max(SEGMENTS), scheme, rate, split) for split in range(SPLITS))
+        known = [records[trial]["result"]["converged"] for trial in trials if trial in records]
+        return range(sum(known), sum(known) + SPLITS - len(known) + 1)
+
+    return list(itertools.product(*map(at, RATES)))
+
+
+def _decide(control: _Outcomes, rival: _Outcomes) -> Verdict:
+    """Applies the design's criterion."""
+    if SPLITS not in control or 0 not in control:
+        return Verdict.UNDECIDED
+    rescues, ruins = _count(control, rival)
+    return Verdict.SHOWN if rescues > ruins else Verdict.NOT_SHOWN
+
+
+def _count(control: _Outcomes, rival: _Outcomes) -> tuple[int, int]:
+    """Returns how many rates the rival rescues, and how many it ruins."""
+    pairs = list(zip(control, rival, strict=True))
+    return pairs.count((0, SPLITS)), pairs.count((SPLITS, 0))
+
+
+def _describe_range(counts: tuple[int, ...]) -> str:
+    low, high = min(counts), max(counts)
+    return f"{low}" if low == high else f"{low} to {high}"
 
 
 def tabulate(records: Records) -> dict[str, list[list[str]]]:

@@ -1,6 +1,7 @@
 """The sweep's verdicts follow its criterion, and its page has the stored trials and no others."""
 
 import importlib
+import itertools
 import re
 import shutil
 import sys
@@ -44,11 +45,22 @@ def test_a_verdict_needs_all_splits_and_a_control_with_both_outcomes(control, go
 
 
 @pytest.mark.parametrize("scheme", ["synchronous", "random ring"])
-def test_a_missing_trial_leaves_its_verdict_open(scheme):
+def test_a_missing_trial_that_could_change_a_verdict_leaves_it_open(scheme):
     records = make_records((2, 2, 2), (4, 4, 4))
-    del records[Trial(512, scheme, 6.4, 2)], records[Trial(256, "fixed ring", 3.2, 0)]
+    del records[Trial(512, scheme, 3.2, 2)], records[Trial(256, "fixed ring", 3.2, 0)]
     assert "no verdict yet**: 1 of its 18" in batch_sweep.judge(records, "random ring")
     assert ("**shown**" in batch_sweep.judge(records, "fixed ring")) == (scheme != "synchronous")
+
+
+def test_a_verdict_is_given_once_all_results_of_the_missing_trials_would_give_it():
+    records = make_records((4, 4, 4), (2, 2, 2))
+    for rate, split in itertools.product((1.6, 3.2, 6.4), (1, 2)):
+        del records[Trial(512, "random ring", rate, split)]
+    verdict = "**not shown**: it rescues 0 of 3 rates, and ruins 0 to 1"
+    assert batch_sweep.judge(records, "random ring") == verdict
+
+    del records[Trial(512, "random ring", 6.4, 0)]  # which might be rescued
+    assert "no verdict yet**: 7 of its 18" in batch_sweep.judge(records, "random ring")
 
 
 @pytest.mark.slow
