@@ -114,12 +114,20 @@ def asynchronous_training(number):
     by_time = [
         100 * (losses["delay-by-one"] / losses[f"{x} ring"] - 1) for x in ("fixed", "random")
     ]
-    variants = "fixed ring", "random ring", "Delay-by-one"
-    deficits = [-estimate(number, f"{x} beats synchronous").value for x in variants]
+
+    def total_loss(arm):
+        return np.sum(results["lockstep"][arm]["loss"])
+
+    # Synchronous SGD depends on the whole batch only, however many workers share it.
+    deficits = [
+        100 * (total_loss(arm) / total_loss(f"synchronous, 16 workers, {match[2]}") - 1)
+        for arm in results["lockstep"]
+        if (match := re.fullmatch(r"(\w+ ring|delay-by-one), \d+ workers, (batch \d+)", arm))
+    ]
     return [
         *(f"{results['slowdowns'][x][1]:.1f} times" for x in ("random ring", "delay-by-one")),
         f"{span_of(per_epoch, 1)}% below",
-        f"{span_of(by_time, 0)}% above at equal time",
+        f"{span_of(by_time, 0)}% above the rings' at equal time",
         f"{span_of(deficits, 0)}% above synchronous",
     ]
 
