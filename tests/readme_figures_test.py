@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from gossamer.papers import catalog
+from gossamer.papers.learners import batch_sweep_trials
 
 pytestmark = pytest.mark.checkout
 
@@ -102,7 +103,18 @@ def exposure_bias(number):
     return ["over 60%", f"WER of {our_figure(number, 'Baseline WER'):.0f}%", span_of(rises, 1)]
 
 
+def at_the_papers_batch(*schemes):
+    """Returns the results of synchronous SGD and of a scheme at each rate, on the first split."""
+    records = batch_sweep_trials.read(ROOT / "docs/papers/results/batch_sweep")
+    return [
+        [records[512, name, rate, 0]["result"] for name in ("synchronous", scheme)]
+        for scheme in schemes
+        for rate in batch_sweep_trials.RATES
+    ]
+
+
 def decentralized_sgd(number):
+    assert any(x["converged"] > y["converged"] for x, y in at_the_papers_batch("random pairs"))
     mlp, cnn, lstm = (estimate(number, x).value for x in ("An MLP", "CNNs", "LSTMs"))
     return [f"{mlp:.0f}% higher", f"CNN needs a {-cnn:.0f}% lower", f"DBLSTM a {-lstm:.0f}% lower"]
 
@@ -124,7 +136,11 @@ def asynchronous_training(number):
         for arm in results["lockstep"]
         if (match := re.fullmatch(r"(\w+ ring|delay-by-one), \d+ workers, (batch \d+)", arm))
     ]
+    pairs = at_the_papers_batch("fixed ring", "random ring", "delay-by-one")
+    assert all(control["converged"] for control, gossip in pairs if gossip["converged"])
+    in_sweep = [100 * (y["mean"] / x["mean"] - 1) for x, y in pairs if y["converged"]]
     return [
+        f"{span_of(in_sweep, 0)}% above it or fail",
         *(f"{results['slowdowns'][x][1]:.1f} times" for x in ("random ring", "delay-by-one")),
         f"{span_of(per_epoch, 1)}% below",
         f"{span_of(by_time, 0)}% above the rings' at equal time",

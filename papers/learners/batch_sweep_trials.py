@@ -12,8 +12,8 @@ A gossip method *rescues* a setting if it converges on every split and synchrono
 16 x 512. Synchronous SGD is the control: unless it converges on every split at one rate and on
 none at another, the sweep has missed the papers' case, and is undecided.
 
-The sweep takes about eight CPU hours. Unlike those of `Trials`, its files therefore stay valid when
-the code changes; each names its commit. After a change of what is measured, delete them.
+The sweep takes eight CPU hours or more. Unlike those of `Trials`, its files therefore stay valid
+when the code changes; each names its commit. After a change of what is measured, delete them.
 """
 
 import itertools
